@@ -73,6 +73,11 @@ impl<P: Platform> PartitionDir<P> {
 pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
     let start = align_down(range.start);
     let blocks = file.read_at(start, (align_up(range.end) - start) as usize).await?;
-    let bytes = blocks.as_ref().get((range.start - start) as usize..).unwrap_or_default();
-    Ok(bytes[..bytes.len().min((range.end - range.start) as usize)].to_vec())
+    Ok(unaligned(blocks.as_ref(), range).to_vec())
+}
+
+/// The bytes of `range` within the `blocks` that were read for it.
+pub(crate) fn unaligned(blocks: &[u8], range: Range<u64>) -> &[u8] {
+    let bytes = blocks.get((range.start - align_down(range.start)) as usize..).unwrap_or_default();
+    &bytes[..bytes.len().min((range.end - range.start) as usize)]
 }

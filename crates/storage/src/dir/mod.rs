@@ -10,7 +10,7 @@ pub(crate) mod quarantine;
 mod segment;
 pub(crate) mod swap;
 
-pub(crate) use files::{Content, read_range};
+pub(crate) use files::{Content, read_range, unaligned};
 pub(crate) use segment::Create;
 
 use std::cell::OnceCell;

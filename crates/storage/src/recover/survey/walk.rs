@@ -15,7 +15,6 @@ use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::empty_at;
 use crate::dir::{PartitionDir, read_range};
-use crate::error::OpenError;
 use crate::journal::backlog::Entry;
 use crate::recover::bypassed;
 use crate::recover::table::{Behind, Facts, Position, Proof, Row, Stop, Verdict, decide};
@@ -80,7 +79,7 @@ pub(in crate::recover) async fn walk<P: Platform>(
     config: &LogConfig,
     survey: &Survey,
     journaled: &[Entry],
-) -> Result<(Walked, Option<Rc<FileOf<P>>>), OpenError> {
+) -> Result<(Walked, Option<Rc<FileOf<P>>>), IoError> {
     let (mut walked, mut file) = (Walked::at_origin(survey), None);
     for &segment in &survey.logs[walked.kept.len()..] {
         // Unlike an empty file from a roll, one from a truncation does not prove that its predecessor is durable.
@@ -99,25 +98,17 @@ pub(in crate::recover) async fn walk<P: Platform>(
                 file.insert(Rc::new(dir.lock_segment(segment, config.enforce_fsync).await?));
             walked.segment(dir, config, survey, (segment, locked)).await?;
         } else {
-            let later = resync::later(
-                dir.shared.platform().disk(),
-                &dir.place,
-                segment,
-                &mut walked.bytes_read,
-            );
-            walked.behind.push(later.await?);
+            let later = survey.open(dir, segment).await?;
+            walked.behind.push(resync::later(later, dir.place.partition_id, segment).await?);
         }
     }
     if let Some(file) = &file {
         walked.search_rest(dir.place.partition_id, survey, file).await?;
     }
     walked.known = walked.known.and(Reached::at(walked.end));
-    walked.found = walked
-        .behind
-        .iter()
-        .map(Later::reached)
-        .chain(walked.rest.reached)
-        .fold(walked.found, Reached::and);
+    let reached = walked.behind.iter().map(Later::reached).chain(walked.rest.reached);
+    walked.found = reached.fold(walked.found, Reached::and);
+    walked.bytes_read += walked.remains().map(|file| file.searched.bytes_read).sum::<u64>();
     if walked.stop != Stop::Unreadable && bypassed::proves_sync(journaled, &walked) {
         walked.proof = Proof::Synced;
     } else if bypassed::is_replayable(journaled, &walked) {
@@ -395,25 +386,22 @@ impl Walked {
         partition_id: u32,
         survey: &Survey,
         file: &Rc<F>,
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), IoError> {
         let Mark { segment, position, next_offset, .. } = self.end;
-        let range = position..self.len;
         // Otherwise the mark, or the name of a later file, shows what is missing.
         let is_end_lost = survey.is_manifest_damaged && self.behind.is_empty();
         if self.is_whole() {
             // Preallocation ends at a block boundary, so in a file of another length zeros have replaced batches.
-            if is_end_lost && !range.is_empty() && !self.len.is_multiple_of(BLOCK as u64) {
+            if is_end_lost && position < self.len && !self.len.is_multiple_of(BLOCK as u64) {
                 (self.stop, self.why) =
                     (Stop::Damage, Some(mismatch(position, "segment_length", self.len, position)));
-                self.rest.reached =
-                    Some(Reached::offset(next_offset.saturating_add(resync::offsets_in(&range))));
+                self.rest.assume_full(self.end, self.len);
             }
             return Ok(());
         }
         let mark = survey.mark().filter(|mark| mark.segment == segment && mark.position > position);
-        let known = mark.map_or((position, next_offset), |mark| (mark.position, mark.next_offset));
-        let search = Search { file: Rc::clone(file), partition_id, next_offset, range, known };
-        self.rest = search.run(&mut self.bytes_read).await?;
+        let search = Search::new(Rc::clone(file), partition_id, self.end, self.len);
+        self.rest = search.run(mark.unwrap_or(self.end)).await?;
         if is_end_lost && self.stop == Stop::Damage && self.rest.reached.is_none() {
             // The damaged batch may have been acknowledged, so the offsets in its header stay taken.
             let bytes =
