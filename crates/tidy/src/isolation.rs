@@ -93,6 +93,7 @@ pub(crate) fn recovery_phases(source: &Source) -> Vec<Finding> {
             "advance",
             "rewrite_manifest",
             "Executor",
+            "PartitionDir",
         ],
         _ => return vec![],
     };

@@ -7,10 +7,12 @@
 mod files;
 pub(crate) mod manifest;
 pub(crate) mod quarantine;
+mod reader;
 mod segment;
 pub(crate) mod swap;
 
 pub(crate) use files::{Content, read_range, unaligned};
+pub(crate) use reader::DirReader;
 pub(crate) use segment::Create;
 
 use std::cell::OnceCell;

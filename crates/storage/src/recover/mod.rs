@@ -35,8 +35,8 @@ use self::step::Step;
 use self::survey::Survey;
 use self::survey::walk::{self, Walked};
 use crate::config::{LogConfig, Place};
-use crate::dir::PartitionDir;
 use crate::dir::manifest::{MANIFEST_FILE, Marker};
+use crate::dir::{DirReader, PartitionDir};
 use crate::error::OpenError;
 use crate::journal::backlog::Entry;
 use crate::resources::{FileOf, Shared};
@@ -97,7 +97,7 @@ pub(crate) async fn open<P: Platform>(
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
     for number in 0..context.rounds_max() {
-        let (survey, marker) = Survey::take(&dir).await?;
+        let (survey, marker) = Survey::take(&DirReader::new(&dir)).await?;
         if number == 0 {
             report.earlier_damage.extend(&survey.records.damaged);
         }
@@ -148,10 +148,10 @@ async fn round<P: Platform>(
     mut survey: Survey,
     executor: &mut Executor<'_, P>,
 ) -> Result<Option<(Outcome, Option<Walked>, Records)>, OpenError> {
-    let dir = executor.dir;
+    let (shared, dir) = (&executor.dir.shared, &DirReader::new(executor.dir));
     context.progress.is_creating = survey.is_new;
     if !context.is_replica && survey.lacks_end(context.place) {
-        survey.published = Some(Box::pin(published(&dir.shared, context.place)).await?);
+        survey.published = Some(Box::pin(published(shared, context.place)).await?);
     }
     if survey.has_quarantine && !context.journaled.is_empty() {
         survey.read_tears(dir).await?;
@@ -160,7 +160,7 @@ async fn round<P: Platform>(
     executor.run(steps).await?;
     let mut walked = None;
     if !survey.is_new {
-        let (found, file) = walk::walk(dir, context.config, &survey, context.journaled).await?;
+        let (found, file) = walk::walk(dir, context, &survey).await?;
         executor.active = file.map(|file| (found.end.segment, file));
         executor.report.bytes_read += found.bytes_read;
         if let Some(steps) = plan::end::restore(context, &found) {
@@ -191,7 +191,7 @@ pub(crate) async fn change<P: Platform>(
     config: &LogConfig,
     change: Change,
 ) -> Result<(), OpenError> {
-    let (survey, marker) = Survey::take(dir).await?;
+    let (survey, marker) = Survey::take(&DirReader::new(dir)).await?;
     let lost = || {
         IoError::new(
             IoOp::Read,

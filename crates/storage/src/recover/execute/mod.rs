@@ -13,7 +13,7 @@ use super::{OpenReport, close};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::Marker;
-use crate::dir::{Content, Create, PartitionDir};
+use crate::dir::{Content, Create, DirReader, PartitionDir};
 use crate::error::OpenError;
 use crate::resources::FileOf;
 use crate::segment::index;
@@ -208,8 +208,7 @@ impl<'a, P: Platform> Executor<'a, P> {
 
     async fn cut_segment(&self, end: Mark, must_copy: bool) -> Result<(), IoError> {
         let (dir, name) = (self.dir, index_file_name(end.segment));
-        let opened = dir.shared.open(&dir.path(&name), index::OPEN).await;
-        let mut index = index::load(opened, self.config.index_step).await.unwrap_or_default();
+        let mut index = DirReader::new(dir).index(end.segment, self.config.index_step).await;
         index.cut(end.position);
         // Entries above the cut must not come back to describe other batches.
         dir.remove(&name).await?;

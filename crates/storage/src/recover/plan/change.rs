@@ -65,7 +65,8 @@ impl Change {
                     steps.push(Step::CreateSegment(end_offset));
                 }
                 if start < bounds.start {
-                    steps.extend(survey.leftovers.iter().cloned().map(Step::Remove));
+                    let leftovers = survey.temporary.iter().chain(&survey.trimmed);
+                    steps.extend(leftovers.cloned().map(Step::Remove));
                     // With a bucket the offsets count as evicted, and are restored there.
                     if !is_tiered && bounds.start == bounds.local_start {
                         // Retention deletes files, so the hole needs one.

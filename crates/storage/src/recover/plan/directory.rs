@@ -1,5 +1,7 @@
 //! The steps before the walk: they make the directory's state durable, and complete what was interrupted.
 
+use std::mem::take;
+
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE};
 use corelog_format::{SegmentNote, segment_file_name};
 
@@ -22,10 +24,11 @@ pub(in crate::recover) fn prepare(
         (survey.has_quarantine || survey.has_intent || survey.is_unsettled)
             .then_some(Step::SyncDirectory),
     );
+    let has_leftovers = !survey.temporary.is_empty() || !survey.trimmed.is_empty();
     // The slots also agree if only the write of the second has failed, so any sign of a recent commit counts.
     let may_follow_commit = survey.bounds.is_some_and(|Bounds { local_start, mark, .. }| {
         survey.has_intent
-            || !survey.leftovers.is_empty()
+            || has_leftovers
             || !survey.records.returned.is_empty()
             || (mark.position == 0 && mark.segment > local_start)
     });
@@ -37,14 +40,15 @@ pub(in crate::recover) fn prepare(
     steps.extend(finish_repairs(survey));
     survey.repaired.clear();
     // The old start may come back, and needs its segments. No start needs a temporary file.
-    let is_needed = |name: &String| survey.is_unsettled || (is_in_doubt && !name.ends_with(".tmp"));
-    let (needed, removable): (Vec<_>, Vec<_>) =
-        survey.leftovers.iter().cloned().partition(is_needed);
-    if !survey.leftovers.is_empty() {
-        report.left = needed.iter().map(|name| context.place.dir.join(name)).collect();
+    let mut removable = if survey.is_unsettled { Vec::new() } else { take(&mut survey.temporary) };
+    if !is_in_doubt {
+        removable.append(&mut survey.trimmed);
+    }
+    if has_leftovers {
+        let needed = survey.temporary.iter().chain(&survey.trimmed);
+        report.left = needed.map(|name| context.place.dir.join(name)).collect();
     }
     steps.extend((!removable.is_empty()).then_some(Step::RemoveLeftovers(removable)));
-    survey.leftovers = needed;
     // On a full disk, the mark passes damage without a record and without the new segment.
     if let (Some(mark), Some(&last)) = (survey.mark(), survey.logs.last())
         && (mark.position == 0 && last < mark.segment && !survey.has_intent)

@@ -15,15 +15,14 @@ use corelog_format::{
     FileKind, JournalTear, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name,
     parse_file_name, parse_gap_file_name, segment_file_name,
 };
-use corelog_io::{Disk, File, IoError, Open, Platform};
+use corelog_io::{File, IoError, Platform};
 
 use super::step::{COPY_FILE, COPY_INTENT, CUT_INTENT};
 use crate::config::Place;
 use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
 use crate::dir::manifest::{Bounds, Found, MANIFEST_FILE, Marker};
-use crate::dir::{PartitionDir, RECORD_SUFFIX, swap};
+use crate::dir::{DirReader, RECORD_SUFFIX, swap};
 use crate::error::OpenError;
-use crate::resources::FileOf;
 use crate::segment::audit::Audit;
 use crate::tier::copy;
 
@@ -55,8 +54,9 @@ pub(super) struct Survey {
     pub(super) logs: Vec<u64>,
     /// Segments with a complete replacement, and whether the original is still in place.
     pub(super) repaired: Vec<(u64, bool)>,
-    /// Temporary files, and those of trimmed offsets.
-    pub(super) leftovers: Vec<String>,
+    /// Incomplete files, and those of trimmed offsets.
+    pub(super) temporary: Vec<String>,
+    pub(super) trimmed: Vec<String>,
     pub(super) ignored: Vec<OsString>,
     pub(super) records: Records,
     /// The copy of the bucket's manifest exists, even if it is damaged.
@@ -76,11 +76,10 @@ pub(super) struct Survey {
 impl Survey {
     /// Lists the directory and reads the manifests. At most two segments are opened.
     pub(super) async fn take<P: Platform>(
-        dir: &PartitionDir<P>,
+        dir: &DirReader<'_, P>,
     ) -> Result<(Survey, Option<Marker>), OpenError> {
-        let (disk, place, mut survey) =
-            (dir.shared.platform().disk(), &dir.place, Survey::default());
-        let names = match disk.list(&place.dir).await {
+        let (place, mut survey) = (dir.place, Survey::default());
+        let names = match dir.list(&place.dir).await {
             Err(error) if error.is_not_found() && place.dir == place.root => {
                 return Err(OpenError::Missing { dir: place.dir.clone() });
             }
@@ -102,10 +101,9 @@ impl Survey {
         survey.logs.sort_unstable();
         survey.ignored.sort_unstable();
         if survey.has_copy {
-            survey.records.remote =
-                copy::load(disk, &place.dir, place.incarnation).await?.map(Box::new);
+            survey.records.remote = dir.remote_manifest().await?.map(Box::new);
         }
-        match dir.load_manifest().await? {
+        match dir.manifest().await? {
             Found::Some(marker) => {
                 (survey.bounds, survey.is_unsettled) =
                     (Some(marker.bounds()), !marker.is_settled());
@@ -130,9 +128,9 @@ impl Survey {
 
     pub(super) async fn read_tears<P: Platform>(
         &mut self,
-        dir: &PartitionDir<P>,
+        dir: &DirReader<'_, P>,
     ) -> Result<(), IoError> {
-        let names = dir.shared.platform().disk().list(&dir.path(QUARANTINE_DIR)).await?;
+        let names = dir.list(&dir.place.dir.join(QUARANTINE_DIR)).await?;
         self.records.tears =
             names.iter().filter_map(|(name, _)| JournalTear::parse(name.to_str()?)).collect();
         Ok(())
@@ -157,8 +155,8 @@ impl Survey {
             CONSUMERS_TEMPORARY => records.offsets.temporary = true,
             CUT_INTENT => self.has_intent = true,
             COPY_INTENT => (self.has_intent, self.has_copy_intent) = (true, true),
-            COPY_FILE | swap::TEMPORARY_FILE => self.leftovers.push(name.to_owned()),
-            _ if name.ends_with(RECORD_SUFFIX) => self.leftovers.push(name.to_owned()),
+            COPY_FILE | swap::TEMPORARY_FILE => self.temporary.push(name.to_owned()),
+            _ if name.ends_with(RECORD_SUFFIX) => self.temporary.push(name.to_owned()),
             _ => match parse_file_name(name).ok_or_else(|| SegmentNote::parse(name)) {
                 Ok((segment, FileKind::Log)) => self.logs.push(segment),
                 Ok((segment, FileKind::Index)) => indexes.push(segment),
@@ -173,7 +171,7 @@ impl Survey {
     /// The offset below which no file holds batches of the local log.
     async fn first_local<P: Platform>(
         &self,
-        dir: &PartitionDir<P>,
+        dir: &DirReader<'_, P>,
         bounds: Bounds,
     ) -> Result<u64, IoError> {
         let start = bounds.local_start;
@@ -182,7 +180,7 @@ impl Survey {
             return Ok(log);
         }
         // Either this file holds the start, or it is a leftover and the first retained file is lost.
-        let file = self.open(dir, log).await?;
+        let file = dir.open(&self.file_name(log)).await?;
         let extent = (log..u64::MAX, file.len().await?);
         let audit =
             Audit::of_file(&file, dir.place.partition_id, extent, Vec::new(), async |_| Ok(()));
@@ -197,32 +195,28 @@ impl Survey {
         let (returned, trimmed): (BTreeSet<u64>, _) =
             self.logs.extract_if(.., |log| *log < first).partition(|log| *log >= start);
         indexes.retain(|index| *index < first && !returned.contains(index));
-        self.leftovers.extend(indexes.into_iter().map(index_file_name));
-        self.leftovers.extend(trimmed.into_iter().map(segment_file_name));
-        self.leftovers.extend(
+        self.trimmed.extend(indexes.into_iter().map(index_file_name));
+        self.trimmed.extend(trimmed.into_iter().map(segment_file_name));
+        self.trimmed.extend(
             self.records.gaps.extract_if(.., |gap| gap.end <= start).map(|gap| gap_file_name(&gap)),
         );
         self.records.returned = returned;
     }
 
-    async fn open<P: Platform>(
-        &self,
-        dir: &PartitionDir<P>,
-        segment: u64,
-    ) -> Result<FileOf<P>, IoError> {
-        let name = match self.repaired.contains(&(segment, false)) {
+    /// The file that holds `segment`. After an interrupted repair, that is its replacement.
+    fn file_name(&self, segment: u64) -> String {
+        match self.repaired.contains(&(segment, false)) {
             true => SegmentNote::Repaired.file_name(segment),
             false => segment_file_name(segment),
-        };
-        dir.shared.open(&dir.path(&name), Open::default()).await
+        }
     }
 
     async fn is_empty<P: Platform>(
         &self,
-        dir: &PartitionDir<P>,
+        dir: &DirReader<'_, P>,
         segment: u64,
     ) -> Result<bool, IoError> {
-        let file = self.open(dir, segment).await?;
+        let file = dir.open(&self.file_name(segment)).await?;
         let len = file.len().await?;
         file.close().await.map(|()| len == 0)
     }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, IndexEntry, Mark,
 };
-use corelog_io::{BLOCK, Disk, File, IoError, Platform, align_down};
+use corelog_io::{BLOCK, File, IoError, Platform, align_down};
 
 use super::altered::Alteration;
 use super::resync::{self, Later, Reached, Search, Searched};
@@ -14,14 +14,13 @@ use super::{Survey, altered};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::empty_at;
-use crate::dir::{PartitionDir, read_range};
-use crate::journal::backlog::Entry;
+use crate::dir::{DirReader, read_range};
 use crate::recover::bypassed;
+use crate::recover::plan::Context;
 use crate::recover::table::{Behind, Facts, Position, Proof, Row, Stop, Verdict, decide};
 use crate::resources::FileOf;
-use crate::segment::index::{self, SparseIndex};
+use crate::segment::index::SparseIndex;
 use crate::segment::scanner::{Damage, ReadFault, Walker};
-use crate::segment::set::index_path;
 
 /// Bytes read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -75,10 +74,9 @@ pub(crate) struct Above {
 
 /// Returns the facts, and the locked file in which the walk stopped.
 pub(in crate::recover) async fn walk<P: Platform>(
-    dir: &PartitionDir<P>,
-    config: &LogConfig,
+    dir: &DirReader<'_, P>,
+    &Context { config, journaled, is_replica, .. }: &Context<'_>,
     survey: &Survey,
-    journaled: &[Entry],
 ) -> Result<(Walked, Option<Rc<FileOf<P>>>), IoError> {
     let (mut walked, mut file) = (Walked::at_origin(survey), None);
     for &segment in &survey.logs[walked.kept.len()..] {
@@ -94,11 +92,10 @@ pub(in crate::recover) async fn walk<P: Platform>(
             && walked.behind.iter().all(Later::is_blank)
             && (file.is_none() || (segment == walked.end.next_offset && !is_placeholder().await?))
         {
-            let locked =
-                file.insert(Rc::new(dir.lock_segment(segment, config.enforce_fsync).await?));
+            let locked = file.insert(Rc::new(dir.lock(segment, config.enforce_fsync).await?));
             walked.segment(dir, config, survey, (segment, locked)).await?;
         } else {
-            let later = survey.open(dir, segment).await?;
+            let later = dir.open(&survey.file_name(segment)).await?;
             walked.behind.push(resync::later(later, dir.place.partition_id, segment).await?);
         }
     }
@@ -116,9 +113,9 @@ pub(in crate::recover) async fn walk<P: Platform>(
     }
     if walked.row().verdict != Verdict::NewSegment {
         let alteration =
-            Box::pin(altered::find(&dir.place, config, survey, &walked, file.as_deref())).await?;
+            Box::pin(altered::find(dir.place, config, survey, &walked, file.as_deref())).await?;
         // A cluster or the journal refills a truncated log, and an interrupted truncation must be completed.
-        let is_expendable = dir.shared.has_replicas()
+        let is_expendable = is_replica
             || journaled.iter().any(|it| it.end_offset() > walked.end.next_offset)
             || survey.has_intent;
         if alteration == Some(Alteration::Batch) && !is_expendable && walked.was_closed(survey) {
@@ -241,19 +238,13 @@ impl Walked {
     /// Walks one segment to its end, or to what does not continue the log.
     async fn segment<P: Platform>(
         &mut self,
-        dir: &PartitionDir<P>,
+        dir: &DirReader<'_, P>,
         config: &LogConfig,
         survey: &Survey,
         (segment, file): (u64, &Rc<FileOf<P>>),
     ) -> Result<(), IoError> {
         self.len = file.len().await?;
-        let opened = dir
-            .shared
-            .platform()
-            .disk()
-            .open(&index_path(&dir.place.dir, segment), index::OPEN)
-            .await;
-        self.index = index::load(opened, config.index_step).await.unwrap_or_default();
+        self.index = dir.index(segment, config.index_step).await;
         let mark = survey.mark().filter(|mark| mark.segment == segment);
         let durable_to = mark.map_or(0, |mark| mark.position);
         // If the mark is lost, the last segment's sync may have failed. Nothing is known of another server's.
