@@ -62,8 +62,9 @@ pub use batch::{
 };
 pub use index::{INDEX_ENTRY_LEN, IndexEntry};
 pub use names::{
-    ACCEPT_LOSS, FileKind, INCOMPLETE_BACKUP_FILE, QUARANTINE_DIR, SegmentNote, gap_file_name,
-    index_file_name, parse_file_name, parse_gap_file_name, segment_file_name,
+    ACCEPT_LOSS, FileKind, INCOMPLETE_BACKUP_FILE, QUARANTINE_DIR, QuarantineKind, SegmentNote,
+    altered_file_name, gap_file_name, index_file_name, parse_file_name, parse_gap_file_name,
+    segment_file_name,
 };
 pub use resync::{
     Anchor, Continuity, SearchBudget, may_be_payload, may_follow, next_any_header, next_header,

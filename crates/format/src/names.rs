@@ -38,6 +38,38 @@ impl SegmentNote {
     }
 }
 
+/// What a file in [`QUARANTINE_DIR`] holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QuarantineKind {
+    /// A segment, a part of one, or journaled batches. The copy may be incomplete.
+    Batches,
+    /// The complete copy of a tail that no crash explains.
+    Altered,
+    /// Anything else, such as an incomplete copy of such a tail.
+    Other,
+}
+
+impl QuarantineKind {
+    /// The offset and kind in the name of a quarantined file. It holds no batch below that offset.
+    pub fn parse(name: &str) -> Option<(u64, QuarantineKind)> {
+        let (offset, rest) = name.split_at(name.find('.')?);
+        let kind = match rest {
+            ALTERED => QuarantineKind::Altered,
+            _ if rest.starts_with(FileKind::Log.extension()) => QuarantineKind::Batches,
+            _ => QuarantineKind::Other,
+        };
+        Some((offset.parse().ok()?, kind))
+    }
+}
+
+const ALTERED: &str = ".altered";
+
+/// Name of the copy of an altered tail, before which the log ends at `offset`.
+pub fn altered_file_name(offset: u64) -> String {
+    format!("{offset:0DIGITS$}{ALTERED}")
+}
+
 /// What a file of a partition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {

@@ -14,7 +14,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use corelog_format::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN, Frame, QUARANTINE_DIR,
-    SearchBudget, UnverifiedBatch, next_any_header,
+    QuarantineKind, SearchBudget, UnverifiedBatch, next_any_header,
 };
 use corelog_shard::PartitionId;
 
@@ -38,6 +38,13 @@ pub struct Quarantine {
     indexed: usize,
 }
 
+/// A file in a partition's quarantine.
+struct QuarantinedFile {
+    /// It holds no batch below this offset.
+    offset: u64,
+    path: PathBuf,
+}
+
 /// Sound batches whose offsets and positions are consecutive.
 #[derive(Debug, Default)]
 struct Run {
@@ -55,7 +62,7 @@ impl Quarantine {
 
     /// True if the partition's quarantine is known to hold no part of a segment.
     pub fn is_empty(&self, id: PartitionId) -> bool {
-        self.files(id, ".log").is_ok_and(|files| files.is_empty())
+        self.files(id, Some(QuarantineKind::Batches)).is_ok_and(|files| files.is_empty())
     }
 
     /// The offsets at which recovery has truncated bytes that no crash explains.
@@ -63,8 +70,7 @@ impl Quarantine {
     /// # Errors
     /// The quarantine cannot be listed.
     pub fn altered(&self, id: PartitionId) -> io::Result<Vec<u64>> {
-        let is_complete = |path: &Path| path.extension().is_some_and(|it| it == "altered");
-        Ok(self.files(id, "")?.into_iter().filter(|it| is_complete(&it.1)).map(|it| it.0).collect())
+        Ok(self.files(id, Some(QuarantineKind::Altered))?.iter().map(|file| file.offset).collect())
     }
 
     /// Visits every sound batch, proven or not, with up to a frame header's length of the bytes before it.
@@ -76,8 +82,8 @@ impl Quarantine {
         id: PartitionId,
         mut visit: impl FnMut(&[u8], &Batch<'_>),
     ) -> io::Result<()> {
-        self.files(id, "")?.iter().try_for_each(|(_, path)| {
-            Reader::open(path)?.scan(id, |_, before, batch| visit(before, batch))
+        self.files(id, None)?.iter().try_for_each(|file| {
+            Reader::open(&file.path)?.scan(id, |_, before, batch| visit(before, batch))
         })
     }
 
@@ -93,9 +99,12 @@ impl Quarantine {
         if self.indexed > INDEXED_MAX {
             *self = Quarantine::new(&self.root);
         }
-        let files = self.files(id, ".log").inspect_err(|error| report(&self.dir(id), error));
+        let files = self
+            .files(id, Some(QuarantineKind::Batches))
+            .inspect_err(|error| report(&self.dir(id), error));
         let mut earliest = (u64::MAX, Vec::new());
-        for (_, path) in files.iter().flatten().rev().filter(|it| it.0 < proof.0).take(FILES_MAX) {
+        let closest = files.iter().flatten().rev().filter(|file| file.offset < proof.0);
+        for QuarantinedFile { path, .. } in closest.take(FILES_MAX) {
             match self.read_file(id, path, offset, proof) {
                 Ok(Some((first, bytes))) if first <= offset => return bytes.into(),
                 Ok(Some(found)) if found.0 < earliest.0 => earliest = found,
@@ -148,19 +157,22 @@ impl Quarantine {
         self.root.join(partition_path(id)).join(QUARANTINE_DIR)
     }
 
-    /// The files whose names begin with an offset and `kind`, in order. None holds a batch below its offset.
-    fn files(&self, id: PartitionId, kind: &str) -> io::Result<Vec<(u64, PathBuf)>> {
+    /// The files of one `kind`, or all of them, by offset.
+    fn files(
+        &self,
+        id: PartitionId,
+        kind: Option<QuarantineKind>,
+    ) -> io::Result<Vec<QuarantinedFile>> {
         let entries = match fs::read_dir(self.dir(id)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?.collect::<io::Result<Vec<_>>>()?,
         };
         let parse = |path: PathBuf| {
-            let name = path.file_name()?.to_str()?;
-            let (offset, rest) = name.split_at(name.find('.')?);
-            Some((offset.parse().ok().filter(|_| rest.starts_with(kind))?, path))
+            let (offset, found) = QuarantineKind::parse(path.file_name()?.to_str()?)?;
+            kind.is_none_or(|kind| kind == found).then_some(QuarantinedFile { offset, path })
         };
         let mut files: Vec<_> = entries.iter().map(fs::DirEntry::path).filter_map(parse).collect();
-        files.sort();
+        files.sort_by(|a, b| (a.offset, &a.path).cmp(&(b.offset, &b.path)));
         Ok(files)
     }
 }
