@@ -68,6 +68,7 @@ pub use names::{
 };
 pub use resync::{
     Anchor, Continuity, SearchBudget, may_be_payload, may_follow, next_any_header, next_header,
+    skip_sound_frames,
 };
 pub use scan::{Expect, Findings, Scan, Step, first_nonzero, scan};
 

@@ -1,12 +1,20 @@
 //! Resynchronisation: finding batches again after damage.
 //!
 //! [`next_header`] locates candidates, [`Anchor::classify`] and [`may_be_payload`] classify them, and
-//! [`SearchBudget`] bounds the work. Which classes to accept is the caller's policy: recovery must
-//! never reuse an offset, while the dump tool must not mistake a payload for a batch of the log.
+//! [`SearchBudget`] bounds the work. [`skip_sound_frames`] passes what is intact of a damaged batch.
+//!
+//! A payload may contain batches. Which candidates count depends on what the caller knows and must guarantee:
+//!
+//! | search | knows | in doubt |
+//! | --- | --- | --- |
+//! | [`Walk`](crate::tier::Walk): polls, scrubs, repairs, uploads | the first and last offset | rejects: it must never serve a payload |
+//! | recovery | the first offset | accepts, even inside the damaged batch: it must never reuse an offset |
+//! | the engine's quarantine | no offset | accepts: the caller proves each run by its last batch |
+//! | `corelog-dump` | perhaps not even the partition | picks the likeliest: it also salvages files with bytes removed or inserted |
 
 use crate::batch::newer::SECTION_END;
 use crate::scan::first_nonzero;
-use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError};
+use crate::{BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, FormatError, Frame};
 
 /// Returns the first position in `window` of a complete header that [`BatchHeader::parse`] accepts.
 /// Batches are unaligned, so every position is tried; runs of zeros are skipped in one pass. The
@@ -36,6 +44,27 @@ fn find(
             None => first_nonzero(&window[at + BATCH_HEADER_LEN..])? + 1,
         };
     }
+}
+
+/// Passes the frames of a damaged batch for as long as they verify and end within `limit` bytes. Returns their end and
+/// their number, unless there is none. `read` gets a position in the batch and a length, and may return fewer bytes
+/// only at the end of the data.
+///
+/// # Errors
+/// Those of `read`.
+pub fn skip_sound_frames<B: AsRef<[u8]>, E>(
+    limit: u64,
+    mut read: impl FnMut(u64, u64) -> Result<B, E>,
+) -> Result<Option<(u64, u64)>, E> {
+    let (mut at, mut count, limit) = (BATCH_HEADER_LEN as u64, 0, limit.min(BATCH_BYTES_MAX));
+    while at < limit
+        && let Some((_, len)) = Frame::stated(read(at, FRAME_HEADER_LEN as u64)?.as_ref())
+        && at + len <= limit
+        && Frame::whole(read(at, len)?.as_ref()).is_some()
+    {
+        (at, count) = (at + len, count + 1);
+    }
+    Ok((count > 0).then_some((at, count)))
 }
 
 /// True if a batch with `base_offset` can follow `lost` damaged bytes that began at `next_offset`.

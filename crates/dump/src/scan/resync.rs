@@ -258,7 +258,8 @@ fn batch_at(source: &mut Source, at: u64, expect: Expect) -> Result<Option<Batch
 }
 
 /// The end of the frames that stand where those of a batch at `from` must. Each is whole; or the
-/// batch's `header` is, and the frame's own header fits its place in it.
+/// batch's `header` is, and the frame's own header fits its place in it. `skip_sound_frames` stops at
+/// such a damaged frame, which here would expose its payload to a search that needs no proof.
 fn behind_frames(
     source: &mut Source,
     from: u64,

@@ -13,8 +13,8 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use corelog_format::{
-    BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN, Frame, QUARANTINE_DIR,
-    QuarantineKind, SearchBudget, UnverifiedBatch, next_any_header,
+    BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchHeader, FRAME_HEADER_LEN, QUARANTINE_DIR,
+    QuarantineKind, SearchBudget, UnverifiedBatch, next_any_header, skip_sound_frames,
 };
 use corelog_shard::PartitionId;
 
@@ -216,6 +216,7 @@ impl Reader {
     }
 
     /// Prefers the damaged batch's header and sound frames to a search, because a payload may contain batches.
+    /// `Walk` does the same, but needs the first and last offset.
     fn after_damage(&self, at: u64, header: Option<BatchHeader>) -> io::Result<u64> {
         if let Some(header) = header
             && let Some(next) = self.header(at + header.batch_length)?
@@ -223,14 +224,8 @@ impl Reader {
         {
             return Ok(at + header.batch_length);
         }
-        let (mut from, mut frame) = (at + 1, at + HEADER);
-        while let Some((_, len)) = Frame::stated(&self.read(frame, FRAME_HEADER)?)
-            && frame + len <= self.len.min(at + BATCH_BYTES_MAX)
-            && Frame::whole(&self.read(frame, len)?).is_some()
-        {
-            frame += len;
-            from = frame;
-        }
+        let frames = skip_sound_frames(self.len - at, |from, len| self.read(at + from, len))?;
+        let mut from = at + frames.map_or(1, |(end, _)| end);
         while from < self.len {
             if let Some((found, _)) = next_any_header(&self.read(from, 16 * HEADER)?) {
                 return Ok(from + found as u64);

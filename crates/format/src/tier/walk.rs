@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use crate::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, Expect, FormatError, FormatErrorKind, Frame,
-    IndexEntry, Scan, Step, first_nonzero, may_follow, next_any_header,
+    IndexEntry, Scan, Step, first_nonzero, may_follow, next_any_header, skip_sound_frames,
 };
 
 /// A step needs this many bytes from the walk's position on.
@@ -264,21 +264,15 @@ impl Walk {
         {
             return Ok((0, None));
         }
-        let (mut at, mut end, limit) =
-            (BATCH_HEADER_LEN, offset, self.at_most(BATCH_BYTES_MAX as usize));
-        // Doubling keeps the repeated checks of the same frames linear.
-        let more = |Need(len)| Need(len.max(limit.min(2 * window.len())));
-        while at < limit
-            && let Some((_, len)) = Frame::stated(self.header_at(window, at).map_err(more)?)
-            && let Some(next) = Some(at + len as usize).filter(|next| *next <= limit)
-            && Frame::whole(window.get(at..next).ok_or(more(Need(next)))?).is_some()
-        {
-            (at, end) = (next, end.saturating_add(1));
-        }
-        match end == offset {
-            true => Ok((1, None)),
-            false => Ok((at, self.is_boundary(window, at, end)?.then_some(end))),
-        }
+        let limit = self.at_most(BATCH_BYTES_MAX as usize);
+        let frames = skip_sound_frames(limit as u64, |at, len| {
+            let end = self.at_most((at + len) as usize);
+            // Doubling keeps the repeated checks of the same frames linear.
+            window.get(at as usize..end).ok_or(Need(end.max(limit.min(2 * window.len()))))
+        });
+        let Some((at, count)) = frames? else { return Ok((1, None)) };
+        let (at, end) = (at as usize, offset.saturating_add(count));
+        Ok((at, self.is_boundary(window, at, end)?.then_some(end)))
     }
 
     /// True if a header at `at` states `offset`, or the range ends there with that offset.
