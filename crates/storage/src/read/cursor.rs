@@ -6,17 +6,15 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_format::{
-    BATCH_HEADER_LEN, BatchHeader, FormatError, FormatErrorKind, Scan, Step, first_nonzero,
-};
-use corelog_io::{Platform, Spawn};
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FormatError, Scan, Step, first_nonzero};
+use corelog_io::{IoError, Platform, Spawn};
 
 use super::plan::Want;
 use super::source::{Source, Start};
 use crate::resources::BytesOf;
 use crate::resources::window::Window;
 use crate::resources::windows::Stage;
-use crate::segment::scanner::{Damage, ReadFault, expect_at};
+use crate::segment::scanner::{ReadFault, expect_at, truncated};
 
 /// Work between two turns of other tasks, in bytes to check: some 100 us. A message costs as much
 /// as this many bytes of payload, and a 1 MiB batch of 1,000 messages is a slice of its own.
@@ -35,11 +33,12 @@ pub(super) struct Stored<S> {
 
 /// A place in a segment, between two batches.
 pub(super) struct Cursor<P: Platform> {
-    source: Source<P>,
-    position: u64,
-    offset: u64,
-    /// A batch is known to begin at `position`: what others have verified there need not be again.
-    known: bool,
+    pub(super) source: Source<P>,
+    /// Where the walk began, and how many index entries it has rejected.
+    pub(super) began: Start,
+    pub(super) rejected: u32,
+    /// The next batch, or where the walk stopped. Unless it is a hint, what others have verified there is trusted.
+    at: Start,
     window: Option<Rc<Window<BytesOf<P>>>>,
     work: u64,
     refused: Option<u64>,
@@ -47,27 +46,41 @@ pub(super) struct Cursor<P: Platform> {
 
 impl<P: Platform> Cursor<P> {
     pub(super) fn new(source: Source<P>, start: Start) -> Self {
-        let Start { position, offset, hint } = start;
-        Cursor { source, position, offset, known: !hint, window: None, work: 0, refused: None }
+        Cursor {
+            source,
+            began: start,
+            rejected: 0,
+            at: start,
+            window: None,
+            work: 0,
+            refused: None,
+        }
     }
 
-    /// The same segment from another place.
-    pub(super) fn restart(self, start: Start) -> Self {
-        Cursor::new(self.source, start)
+    pub(super) fn seek(&mut self, to: Start) {
+        (self.at, self.window) = (to, None);
     }
 
-    pub(super) fn source(&self) -> &Source<P> {
-        &self.source
+    /// True if the walk began at an index entry, and has not passed a batch yet.
+    pub(super) fn is_at_hint(&self) -> bool {
+        self.began.hint && self.at.position == self.began.position
+    }
+
+    /// Rejects the index entry at which the walk began, and begins again before it.
+    pub(super) fn step_back(&mut self) {
+        self.rejected += 1;
+        self.began = self.source.before(self.began, self.rejected);
+        self.seek(self.began);
     }
 
     /// Position of the next batch, or where the walk stopped.
     pub(super) fn position(&self) -> u64 {
-        self.position
+        self.at.position
     }
 
     /// Offset of the next batch.
     pub(super) fn offset(&self) -> u64 {
-        self.offset
+        self.at.offset
     }
 
     /// The length of the batch that ended the walk because it exceeds `Want::batch_max`.
@@ -84,20 +97,20 @@ impl<P: Platform> Cursor<P> {
     pub(super) fn peek_len(&self) -> Option<u64> {
         let header = BATCH_HEADER_LEN as u64;
         let window = match &self.window {
-            Some(window) if window.covers(self.position, header) => Rc::clone(window),
-            _ => self.source.ready(self.position, header)?,
+            Some(window) if window.covers(self.at.position, header) => Rc::clone(window),
+            _ => self.source.ready(self.at.position, header)?,
         };
         let bytes = window.bytes()?;
-        let header = BatchHeader::parse(&bytes.as_ref()[window.range(&bytes, self.position)]);
+        let header = BatchHeader::parse(&bytes.as_ref()[window.range(&bytes, self.at.position)]);
         let len = header.ok()?.batch_length;
-        let is_there = window.covers(self.position, len);
-        (is_there || self.source.ready(self.position, len).is_some()).then_some(len)
+        let is_there = window.covers(self.at.position, len);
+        (is_there || self.source.ready(self.at.position, len).is_some()).then_some(len)
     }
 
     /// Begins to read what a reader that ends here will ask for next.
     pub(super) fn read_ahead(&self, want: &Want) {
         if let Some(window) = &self.window {
-            self.source.read_ahead(window, self.position, want);
+            self.source.read_ahead(window, self.at.position, want);
         }
     }
 
@@ -107,13 +120,13 @@ impl<P: Platform> Cursor<P> {
     pub(super) fn drop_behind(&self, run: u64, is_last: bool) {
         let Source { view, segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;
-        let Some(window) = self.window.as_ref().filter(|w| is_last || self.position >= w.to())
+        let Some(window) = self.window.as_ref().filter(|w| is_last || self.at.position >= w.to())
         else {
             return;
         };
         let hints = view.hints.borrow();
         let readers = if hints.is_empty() { view.shared.readers() as u64 } else { 1 };
-        let drops = run > cache / readers && !hints.is_followed(*segment, self.position, cache);
+        let drops = run > cache / readers && !hints.is_followed(*segment, self.at.position, cache);
         drop(hints);
         match drops {
             true => view.life.forget(*segment, window),
@@ -130,24 +143,26 @@ impl<P: Platform> Cursor<P> {
             self.work = 0;
             self.source.view.shared.platform().spawn().yield_now().await;
         }
-        let left = self.source.end.saturating_sub(self.position);
+        let left = self.source.end.saturating_sub(self.at.position);
         if left == 0 {
             return Ok(None);
         }
         let mut need = left.min(BATCH_HEADER_LEN as u64);
         loop {
-            let window = self.window(need, want).await?;
+            let window = self.window(need, want).await.map_err(ReadFault::Io)?;
             let bytes = window.bytes().expect("it was waited for");
-            let range = window.range(&bytes, self.position);
-            let found = self.look(&window, &bytes.as_ref()[range.clone()], left);
-            match found {
+            let range = window.range(&bytes, self.at.position);
+            let at = self.at.position;
+            match self.look(&window, &bytes.as_ref()[range.clone()], left) {
                 Ok(Look::Need(len)) if len > want.batch_max.max(need) => {
                     self.refused = Some(len);
                     return Ok(None);
                 }
                 // A read that brought less than it was asked for met the end of the file.
                 Ok(Look::Need(len)) if range.len() as u64 >= need => need = len,
-                Ok(Look::Need(_)) => return Err(self.short(need, range.len() as u64)),
+                Ok(Look::Need(_)) => {
+                    return Err(ReadFault::corrupt(at, truncated(at, need, range.len() as u64)));
+                }
                 Ok(Look::Batch(header)) => {
                     let range = range.start..range.start + header.batch_length as usize;
                     return Ok(Some(Stored { header, bytes, range }));
@@ -156,21 +171,16 @@ impl<P: Platform> Cursor<P> {
                     // It may be the read that was wrong, and not the file.
                     self.source.view.life.forget(self.source.segment, &window);
                     self.window = None;
-                    let damage = Damage { at: self.position, why, below_mark: true };
-                    return Err(ReadFault::Damage(damage));
+                    return Err(ReadFault::corrupt(at, why));
                 }
             }
         }
     }
 
     /// A window with `need` bytes from here on, or all that the file has.
-    async fn window(
-        &mut self,
-        need: u64,
-        want: &Want,
-    ) -> Result<Rc<Window<BytesOf<P>>>, ReadFault> {
+    async fn window(&mut self, need: u64, want: &Want) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
         if let Some(window) = &self.window
-            && window.covers(self.position, need)
+            && window.covers(self.at.position, need)
         {
             return Ok(Rc::clone(window));
         }
@@ -179,11 +189,7 @@ impl<P: Platform> Cursor<P> {
         if let Some(left) = self.window.take() {
             self.source.view.life.touch(self.source.segment, &left, Stage::Spent);
         }
-        let window = self
-            .source
-            .window(self.position, need, want, is_urgent)
-            .await
-            .map_err(ReadFault::Io)?;
+        let window = self.source.window(self.at.position, need, want, is_urgent).await?;
         self.window = Some(Rc::clone(&window));
         Ok(window)
     }
@@ -195,13 +201,12 @@ impl<P: Platform> Cursor<P> {
         rest: &[u8],
         left: u64,
     ) -> Result<Look, FormatError> {
-        let at = self.position;
+        let at = self.at.position;
         let Some(header) = rest.get(..BATCH_HEADER_LEN) else {
             return Ok(Look::Need(BATCH_HEADER_LEN as u64));
         };
         if first_nonzero(header).is_none() {
-            let kind = FormatErrorKind::Truncated { needed: BATCH_HEADER_LEN as u64, have: 0 };
-            return Err(FormatError::new(at, "batch_header", kind));
+            return Err(truncated(at, BATCH_HEADER_LEN as u64, 0));
         }
         let header = BatchHeader::parse_any(rest).map_err(|why| why.inside(at))?;
         let len = header.batch_length;
@@ -209,25 +214,24 @@ impl<P: Platform> Cursor<P> {
             return Ok(Look::Need(len));
         }
         let place = at..at.saturating_add(len);
-        let is_known = self.known && window.is_sound(&place);
-        if !is_known || header.base_offset != self.offset {
+        let is_known = !self.at.hint && window.is_sound(&place);
+        if !is_known || header.base_offset != self.at.offset {
             self.check(rest)?;
             window.verified(place.clone());
             self.work += len + u64::from(header.message_count) * MESSAGE_WORK;
         } else {
             self.work += KNOWN_WORK;
         }
-        self.known = true;
-        self.position = place.end;
-        self.offset = header.base_offset + u64::from(header.message_count);
+        let offset = header.base_offset + u64::from(header.message_count);
+        self.at = Start { position: place.end, offset, hint: false };
         Ok(Look::Batch(header))
     }
 
     /// The one scan that all of the engine shares says whether this is a batch of this place.
     fn check(&self, rest: &[u8]) -> Result<(), FormatError> {
         let view = &self.source.view;
-        let expect = expect_at(view.place.partition_id, self.offset);
-        let scan = Scan::new(self.position, self.source.end, u64::MAX, expect);
+        let expect = expect_at(view.place.partition_id, self.at.offset);
+        let scan = Scan::new(self.at.position, self.source.end, u64::MAX, expect);
         let mut scan = if view.config.verify_reads { scan } else { scan.layout_only() };
         match scan.next(rest) {
             Step::Batch { .. } => Ok(()),
@@ -236,13 +240,6 @@ impl<P: Platform> Cursor<P> {
                 unreachable!("a whole batch was given, not {step:?}")
             }
         }
-    }
-
-    /// The file is shorter than the log says it is.
-    fn short(&self, needed: u64, have: u64) -> ReadFault {
-        let kind = FormatErrorKind::Truncated { needed, have };
-        let why = FormatError::new(self.position, "batch_header", kind);
-        ReadFault::Damage(Damage { at: self.position, why, below_mark: true })
     }
 }
 

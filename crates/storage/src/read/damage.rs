@@ -11,7 +11,7 @@ use super::plan::Want;
 use super::source::Start;
 use crate::error::{PollError, newer_format};
 use crate::segment::audit::{READ_BYTES, UNREADABLE};
-use crate::segment::scanner::{Damage, ReadFault};
+use crate::segment::scanner::{Damage, ReadFault, truncated};
 
 /// One batch is looked at, and nothing behind it.
 pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0, batch_max: u64::MAX };
@@ -19,30 +19,19 @@ pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0, ba
 /// A search steps over this many unreadable blocks singly, and gives up after as many longer reads.
 const UNREADABLE_MAX: usize = 64;
 
-/// Goes on behind what stopped `cursor`, where what is `wanted` stands there; otherwise the poll's
-/// error.
-pub(super) async fn past<P: Platform>(
-    cursor: Cursor<P>,
-    fault: ReadFault,
-    wanted: u64,
-) -> Result<Cursor<P>, PollError> {
-    if !fault.is_of_place() {
-        return Err(error(&cursor, fault, None));
-    }
-    match behind(&cursor).await? {
-        Some(start) if start.offset <= wanted => Ok(cursor.restart(start)),
-        behind => Err(error(&cursor, fault, behind)),
-    }
-}
-
 /// The poll's error for the fault that stopped `cursor`, with the place where reading may go on.
 pub(super) async fn failed<P: Platform>(cursor: &Cursor<P>, fault: ReadFault) -> PollError {
     let behind = if fault.is_of_place() { behind(cursor).await } else { Ok(None) };
     behind.map_or_else(PollError::Io, |behind| error(cursor, fault, behind))
 }
 
-fn error<P: Platform>(cursor: &Cursor<P>, fault: ReadFault, behind: Option<Start>) -> PollError {
-    let (view, segment) = (&cursor.source().view, cursor.source().segment);
+/// The same, if the next sound batch was already searched for.
+pub(super) fn error<P: Platform>(
+    cursor: &Cursor<P>,
+    fault: ReadFault,
+    behind: Option<Start>,
+) -> PollError {
+    let (view, segment) = (&cursor.source.view, cursor.source.segment);
     let next_segment = || view.segments.borrow().after(segment);
     let journaled = || {
         let first = view.in_backlog(|backlog| backlog.first().map(|first| first.base_offset));
@@ -68,7 +57,7 @@ fn error<P: Platform>(cursor: &Cursor<P>, fault: ReadFault, behind: Option<Start
 
 /// The first sound batch of the segment after the damage at which `cursor` stopped.
 pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Start>, IoError> {
-    let (source, mut at) = (cursor.source(), cursor.position());
+    let (source, mut at) = (&cursor.source, cursor.position());
     let (view, written) = (&source.view, source.view.end.extent().written);
     let sealed_end = view.segments.borrow().after(source.segment);
     let (offset_end, end) =
@@ -120,7 +109,6 @@ pub(super) fn hole(offset: u64, first: u64) -> PollError {
 
 /// A segment whose batches end before the next segment begins.
 pub(super) fn ended_early(segment: u64, position: u64, after: Option<u64>) -> PollError {
-    let kind = FormatErrorKind::Truncated { needed: 1, have: 0 };
-    let why = FormatError::new(position, "batch_header", kind);
+    let why = truncated(position, 1, 0);
     PollError::Corrupt { segment, position, resume_offset: after, why }
 }

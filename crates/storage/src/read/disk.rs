@@ -7,7 +7,7 @@ use corelog_io::Platform;
 use super::LogView;
 use super::Slices;
 use super::cursor::{Cursor, Stored};
-use super::damage::{ended_early, failed, past};
+use super::damage::{self, ended_early};
 use super::hints::Hint;
 use super::plan::Want;
 use super::select::{Selection, Take};
@@ -30,19 +30,20 @@ pub(super) async fn serve<P: Platform>(
     let (mut looked_up, mut reader) = (hint.is_none(), resumed(view, hint));
     let source = Source::resume(view, segment, &reader).await?;
     let start = match looked_up {
-        true => find(&source, wanted),
+        true => source.start(|index| index.at_offset(wanted)),
         false => Start { position: reader.position, offset: reader.base_offset, hint: false },
     };
     let way = if start.hint { view.config.index_step } else { 0 };
     let mut want = want(selection, way, &reader);
-    let (mut cursor, mut found, from) = first(source, start, &want, wanted).await?;
+    let mut cursor = Cursor::new(source, start);
+    let mut found = next(&mut cursor, &want, wanted).await?;
     let after = view.segments.borrow().after(segment);
     let mut goes_on = None;
     while let Some(batch) = found {
         let (begin, end) = (cursor.position() - batch.header.batch_length, cursor.position());
         let taken = take(selection, &view.slices, &batch, cursor.window_cost(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
-            view.looked_up(segment, begin - from.position, from.lied);
+            view.looked_up(segment, begin - cursor.began.position, cursor.rejected > 0);
         }
         let next = selection.next();
         (reader.run, reader.pace) = (reader.run + taken, reader.pace + taken);
@@ -65,7 +66,7 @@ pub(super) async fn serve<P: Platform>(
         // What was taken of it is counted; the rest may go.
         drop(batch);
         want = self::want(selection, 0, &reader);
-        (cursor, found) = self::next(cursor, &want, wanted).await?;
+        found = self::next(&mut cursor, &want, wanted).await?;
     }
     if let Some(len) = cursor.refused() {
         selection.refuse(len);
@@ -75,7 +76,7 @@ pub(super) async fn serve<P: Platform>(
         if reader.is_counted {
             cursor.read_ahead(&Want { bytes: 0, run: reader.pace, ..want });
         }
-        let index = cursor.source().excerpt(position);
+        let index = cursor.source.excerpt(position);
         view.hints.borrow_mut().put(Hint { next, segment, position, base_offset, index, ..reader });
     }
     if next > wanted || selection.is_done() {
@@ -98,59 +99,23 @@ fn resumed<P: Platform>(view: &LogView<P>, hint: Option<Hint>) -> Hint {
     Hint { tick, pace: (hint.pace >> idle).max(1), is_counted: true, ..hint }
 }
 
-/// Where a walk began.
-struct Began {
-    position: u64,
-    /// The index named places before that hold no batch.
-    lied: bool,
-}
-
-/// The batch that holds what is wanted, or one before it. Where the index lied it goes back to an
-/// entry before, in the end to the segment's start.
-async fn first<P: Platform>(
-    source: Source<P>,
-    mut start: Start,
-    want: &Want,
-    wanted: u64,
-) -> Result<(Cursor<P>, Option<Stored<BytesOf<P>>>, Began), PollError> {
-    let mut cursor = Cursor::new(source, start);
-    let mut lies = 0;
-    while start.hint {
-        match cursor.next(want).await {
-            Ok(found) => {
-                return Ok((cursor, found, Began { position: start.position, lied: lies > 0 }));
-            }
-            Err(fault) if fault.is_of_place() => {
-                lies += 1;
-                start = cursor.source().before(start, lies);
-                cursor = cursor.restart(start);
-            }
-            Err(fault) => return Err(failed(&cursor, fault).await),
-        }
-    }
-    let (cursor, found) = next(cursor, want, wanted).await?;
-    Ok((cursor, found, Began { position: start.position, lied: lies > 0 }))
-}
-
-/// The next batch; where damage stands before what is `wanted`, the first one behind it.
+/// The next batch. Wrong index entries, and damage that ends at or before offset `wanted`, are skipped.
 async fn next<P: Platform>(
-    mut cursor: Cursor<P>,
+    cursor: &mut Cursor<P>,
     want: &Want,
     wanted: u64,
-) -> Result<(Cursor<P>, Option<Stored<BytesOf<P>>>), PollError> {
+) -> Result<Option<Stored<BytesOf<P>>>, PollError> {
     loop {
         match cursor.next(want).await {
-            Ok(found) => return Ok((cursor, found)),
-            // Each time further behind in the file.
-            Err(fault) => cursor = past(cursor, fault, wanted).await?,
+            Ok(found) => return Ok(found),
+            Err(fault) if !fault.is_of_place() => return Err(damage::error(cursor, fault, None)),
+            Err(_) if cursor.is_at_hint() => cursor.step_back(),
+            Err(fault) => match damage::behind(cursor).await? {
+                Some(start) if start.offset <= wanted => cursor.seek(start),
+                resume => return Err(damage::error(cursor, fault, resume)),
+            },
         }
     }
-}
-
-/// The nearest known batch start at or below `offset`.
-fn find<P: Platform>(source: &Source<P>, offset: u64) -> Start {
-    let entry = source.look(|index| index.at_offset(offset));
-    entry.filter(|entry| entry.position > 0).map_or(source.origin(), Start::of)
 }
 
 fn want<S: corelog_io::SharedBytes>(selection: &Selection<S>, way: u64, reader: &Hint) -> Want {

@@ -128,16 +128,20 @@ impl<P: Platform> Source<P> {
         Start { position: 0, offset: self.segment, hint: false }
     }
 
+    /// The index entry that `find` selects, or the start of the segment.
+    pub(super) fn start(&self, find: impl FnOnce(&SparseIndex) -> Option<IndexEntry>) -> Start {
+        self.look(find).filter(|entry| entry.position > 0).map_or(self.origin(), Start::of)
+    }
+
     /// A start before one that did not hold what the index said, `lies` times in a row: twice as
     /// far back each time, so that an index of which nothing is true costs few reads.
     pub(super) fn before(&self, start: Start, lies: u32) -> Start {
-        let entry = self.look(|index| {
+        self.start(|index| {
             let entries = index.entries();
             let below = entries.partition_point(|entry| entry.position < start.position);
             let back = 1usize.checked_shl(lies.saturating_sub(1))?;
             below.checked_sub(back).map(|place| entries[place])
-        });
-        entry.filter(|entry| entry.position > 0).map_or(self.origin(), Start::of)
+        })
     }
 
     /// The window with a batch at `position`, of which `at_least` bytes are needed, ready; and

@@ -142,47 +142,24 @@ async fn first_time<P: Platform>(
 /// Offset of the first batch at or after `time` from `start` on.
 async fn first_from<P: Platform>(
     source: Source<P>,
-    mut start: Start,
+    start: Start,
     time: u64,
 ) -> Result<Option<u64>, PollError> {
-    let view = Rc::clone(&source.view);
-    let after = view.segments.borrow().after(source.segment);
-    let want = Want {
-        bytes: view.config.index_step,
-        until: u64::MAX,
-        way: 0,
-        run: 0,
-        batch_max: u64::MAX,
-    };
+    let after = source.view.segments.borrow().after(source.segment);
+    let want = Want { bytes: source.view.config.index_step, until: u64::MAX, ..ONE_BATCH };
     let mut cursor = Cursor::new(source, start);
-    let (mut is_first, mut lies) = (true, 0);
     loop {
-        let found = match cursor.next(&want).await {
-            Ok(found) => found,
-            // The entry lies, or what it points to is damaged: either way from one before it.
-            Err(fault) if fault.is_of_place() && start.hint && is_first => {
-                lies += 1;
-                start = cursor.source().before(start, lies);
-                cursor = cursor.restart(start);
-                continue;
-            }
+        let is_at_hint = cursor.is_at_hint();
+        match cursor.next(&want).await.map(|found| found.map(|batch| batch.header)) {
+            // The index entry is wrong, or its batch is damaged.
+            Err(fault) if fault.is_of_place() && is_at_hint => cursor.step_back(),
             Err(fault) => return Err(failed(&cursor, fault).await),
-        };
-        let Some(batch) = found else { return Ok(None) };
-        if batch.header.base_timestamp >= time {
-            // The entry was said to be older than `time`: a batch before it may match.
-            if start.hint && is_first {
-                lies += 1;
-                start = cursor.source().before(start, lies);
-                cursor = cursor.restart(start);
-                continue;
-            }
-            return Ok(Some(batch.header.base_offset));
+            // The entry claimed to be older than `time`, so an earlier batch may match.
+            Ok(Some(batch)) if batch.base_timestamp >= time && is_at_hint => cursor.step_back(),
+            Ok(Some(batch)) if batch.base_timestamp >= time => return Ok(Some(batch.base_offset)),
+            // A sealed file ends with its last batch, whatever its length.
+            Ok(Some(batch)) if after.is_none() || batch.end_offset() != after => {}
+            Ok(_) => return Ok(None),
         }
-        // A sealed file has no length of its own to stop at: its last batch ends it.
-        if after.is_some() && batch.header.end_offset() == after {
-            return Ok(None);
-        }
-        is_first = false;
     }
 }

@@ -32,6 +32,11 @@ pub(crate) enum ReadFault {
 }
 
 impl ReadFault {
+    /// Damage in bytes that were durable.
+    pub(crate) fn corrupt(at: u64, why: FormatError) -> Self {
+        ReadFault::Damage(Damage { at, why, below_mark: true })
+    }
+
     /// True where it is about the bytes that were asked for: others may be read all the same.
     pub(crate) fn is_of_place(&self) -> bool {
         match self {
@@ -39,6 +44,11 @@ impl ReadFault {
             ReadFault::Damage(_) => true,
         }
     }
+}
+
+/// The error for a file that is shorter than the log requires.
+pub(crate) fn truncated(at: u64, needed: u64, have: u64) -> FormatError {
+    FormatError::new(at, "batch_header", FormatErrorKind::Truncated { needed, have })
 }
 
 /// Expects the batch at `offset`. Another server's timestamps may go back, so they are not checked.
@@ -131,10 +141,7 @@ impl<F: File> Walker<F> {
         let have = (start + bytes.as_ref().len() as u64).saturating_sub(position);
         self.window = Some((start, bytes));
         if have < len {
-            // The file is shorter than the log says it is.
-            let kind = FormatErrorKind::Truncated { needed: len, have };
-            let why = FormatError::new(position, "batch_header", kind);
-            return Err(ReadFault::Damage(Damage { at: position, why, below_mark: true }));
+            return Err(ReadFault::corrupt(position, truncated(position, len, have)));
         }
         Ok(())
     }
