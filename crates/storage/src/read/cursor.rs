@@ -120,7 +120,7 @@ impl<P: Platform> Cursor<P> {
     pub(super) fn drop_behind(&self, run: u64, is_last: bool) {
         let Source { view, segment, .. } = &self.source;
         let cache = view.shared.limits().cache_bytes as u64;
-        let Some(window) = self.window.as_ref().filter(|w| is_last || self.at.position >= w.to())
+        let Some(window) = self.window.as_ref().filter(|w| is_last || self.at.position >= w.cut.to)
         else {
             return;
         };

@@ -255,15 +255,15 @@ impl<P: Platform> Source<P> {
     /// Begins to read what a reader at `position`, which is in `window`, will want behind it.
     pub(super) fn read_ahead(&self, window: &Window<BytesOf<P>>, position: u64, want: &Want) {
         let reach = self.reach(want);
-        if !window.is_whole() {
+        if !window.cut.whole {
             return;
         }
         // What is read now may not be kept, so it is not looked for.
-        let there = |at| match at < window.to() {
-            true => Some((window.to(), true)),
+        let there = |at| match at < window.cut.to {
+            true => Some((window.cut.to, true)),
             false => {
                 let window = self.view.life.window(self.segment, at)?;
-                Some((window.to(), window.is_whole()))
+                Some((window.cut.to, window.cut.whole))
             }
         };
         let next = || self.look(|index| plan::missing(index, self.end, position, reach, there));

@@ -1,6 +1,6 @@
 //! A part of a segment file that was read, or is being read, for everyone who needs it.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -29,53 +29,31 @@ pub(crate) struct Cut {
 /// | `to` | where the next window begins |
 /// | `limit` | first byte that was not in the file yet when the read was planned: never served |
 pub(crate) struct Window<S> {
-    from: u64,
-    to: u64,
-    whole: bool,
+    pub(crate) cut: Cut,
     limit: u64,
-    state: RefCell<State<S>>,
+    /// Set when the read ends; to `None` if it failed or was dropped.
+    bytes: OnceCell<Option<S>>,
+    error: Cell<Option<IoError>>,
     ended: Rc<Signal>,
     /// Batches back to back that have verified, so that no other reader checks them again.
     sound: Cell<(u64, u64)>,
 }
 
-enum State<S> {
-    Reading,
-    Ready(S),
-    /// Read and failed; the error is taken by whoever asked.
-    Failed(Option<IoError>),
-}
-
 impl<S: SharedBytes> Window<S> {
     /// A window that is about to be read; bytes at `limit` and above are not served.
     pub(crate) fn new(cut: Cut, limit: u64) -> Self {
-        let Cut { from, to, whole } = cut;
-        let state = RefCell::new(State::Reading);
-        let sound = Cell::new((from, from));
-        Window { from, to, whole, limit, state, ended: Rc::default(), sound }
-    }
-
-    pub(crate) fn from(&self) -> u64 {
-        self.from
-    }
-
-    pub(crate) fn to(&self) -> u64 {
-        self.to
-    }
-
-    /// True where a batch begins at [`Window::to`], as far as the index says.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.whole
+        let (bytes, error, ended) = Default::default();
+        Window { cut, limit, bytes, error, ended, sound: Cell::new((cut.from, cut.from)) }
     }
 
     /// File position of the buffer's first byte.
     pub(crate) fn start(&self) -> u64 {
-        align_down(self.from)
+        align_down(self.cut.from)
     }
 
     /// Bytes that are read: whole blocks.
     pub(crate) fn len(&self) -> usize {
-        (align_up(self.to) - self.start()) as usize
+        (align_up(self.cut.to) - self.start()) as usize
     }
 
     /// Memory that the window costs: buffers come in powers of two.
@@ -84,15 +62,12 @@ impl<S: SharedBytes> Window<S> {
     }
 
     pub(crate) fn is_failed(&self) -> bool {
-        matches!(*self.state.borrow(), State::Failed(_))
+        matches!(self.bytes.get(), Some(None))
     }
 
     /// The bytes, once they are there.
     pub(crate) fn bytes(&self) -> Option<S> {
-        match &*self.state.borrow() {
-            State::Ready(bytes) => Some(bytes.clone()),
-            _ => None,
-        }
+        self.bytes.get()?.clone()
     }
 
     /// The part of `bytes`, the window's, from `position` on that may be served.
@@ -105,14 +80,9 @@ impl<S: SharedBytes> Window<S> {
     /// True where `len` bytes from `position` on can be had from the window when it is ready, or
     /// the file ends before.
     pub(crate) fn covers(&self, position: u64, len: u64) -> bool {
-        let (asked, need) = (align_up(self.to).min(self.limit), position.saturating_add(len));
-        if !(self.from..asked).contains(&position) {
-            return false;
-        }
-        match &*self.state.borrow() {
-            State::Ready(bytes) if bytes.as_ref().len() < self.len() => true,
-            _ => need <= asked,
-        }
+        let (asked, need) = (align_up(self.cut.to).min(self.limit), position.saturating_add(len));
+        let is_short = matches!(self.bytes.get(), Some(Some(it)) if it.as_ref().len() < self.len());
+        (self.cut.from..asked).contains(&position) && (need <= asked || is_short)
     }
 
     /// True where the batch at `range` has verified, for whoever knows that one begins there.
@@ -137,51 +107,33 @@ impl<S: SharedBytes> Window<S> {
         file: Rc<F>,
         ended: impl FnOnce(),
     ) -> usize {
-        let reading = Reading(&self);
+        let _reading = Reading(&self);
         let read = file.read_at(self.start(), self.len()).await;
         ended();
         let len = read.as_ref().map_or(0, |bytes| bytes.as_ref().len());
-        reading.ends(match read {
-            Ok(bytes) => State::Ready(bytes),
-            Err(error) => State::Failed(Some(error)),
-        });
+        let _ = self.bytes.set(read.map_err(|error| self.error.set(Some(error))).ok());
         len
     }
 
     /// Ends when the read has, well or not. Cancel-safe.
     pub(crate) async fn ended(&self) {
-        let ended = self.ended.wait();
-        if matches!(*self.state.borrow(), State::Reading) {
-            ended.await;
+        if self.bytes.get().is_none() {
+            self.ended.wait().await;
         }
     }
 
     /// The error of the read, for one of those who asked.
     pub(crate) fn take_error(&self) -> Option<IoError> {
-        match &mut *self.state.borrow_mut() {
-            State::Failed(error) => error.take(),
-            _ => None,
-        }
+        self.error.take()
     }
 }
 
 /// Ends the wait of all when it is dropped.
 struct Reading<'a, S>(&'a Window<S>);
 
-impl<S> Reading<'_, S> {
-    fn ends(&self, state: State<S>) {
-        *self.0.state.borrow_mut() = state;
-    }
-}
-
 impl<S> Drop for Reading<'_, S> {
     fn drop(&mut self) {
-        {
-            let mut state = self.0.state.borrow_mut();
-            if matches!(*state, State::Reading) {
-                *state = State::Failed(None);
-            }
-        }
+        self.0.bytes.get_or_init(|| None);
         self.0.ended.raise();
     }
 }
@@ -192,7 +144,7 @@ mod tests {
 
     fn window(from: u64, to: u64, limit: u64, bytes: usize) -> Window<Rc<[u8]>> {
         let window = Window::new(Cut { from, to, whole: true }, limit);
-        *window.state.borrow_mut() = State::Ready(vec![7; bytes].into());
+        window.bytes.set(Some(vec![7; bytes].into())).unwrap();
         window
     }
 

@@ -86,12 +86,12 @@ impl<S: SharedBytes> Windows<S> {
     pub(crate) fn find(&self, life: u64, segment: u64, position: u64) -> Option<&Rc<Window<S>>> {
         let before = self.kept.range((life, segment, 0)..=(life, segment, position));
         let mut windows = before.rev().take(LOOKED_AT).map(|(_, kept)| &kept.window);
-        windows.find(|window| position < window.to())
+        windows.find(|window| position < window.cut.to)
     }
 
     /// Moves `window`, if it is kept, to `stage`.
     pub(crate) fn touch(&mut self, life: u64, segment: u64, window: &Rc<Window<S>>, stage: Stage) {
-        let Some(kept) = self.kept.get(&(life, segment, window.from())) else { return };
+        let Some(kept) = self.kept.get(&(life, segment, window.cut.from)) else { return };
         if Rc::ptr_eq(&kept.window, window) && (kept.stage, kept.tick) != (stage, self.tick) {
             self.insert(life, segment, window, stage);
         }
@@ -105,7 +105,7 @@ impl<S: SharedBytes> Windows<S> {
         window: &Rc<Window<S>>,
         stage: Stage,
     ) -> Option<Rc<Window<S>>> {
-        let place = (life, segment, window.from());
+        let place = (life, segment, window.cut.from);
         let before = self.take(place);
         let number = self.next;
         self.next += 1;
@@ -122,7 +122,7 @@ impl<S: SharedBytes> Windows<S> {
         segment: u64,
         window: &Rc<Window<S>>,
     ) -> Option<Rc<Window<S>>> {
-        let place = (life, segment, window.from());
+        let place = (life, segment, window.cut.from);
         let kept = self.kept.get(&place)?;
         if Rc::ptr_eq(&kept.window, window) { self.take(place) } else { None }
     }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     fn evicted(windows: &mut Plain) -> Option<u64> {
-        windows.evict().map(|window| window.from())
+        windows.evict().map(|window| window.cut.from)
     }
 
     #[test]
@@ -184,7 +184,7 @@ mod tests {
             (2, 5_000, None),
             (3, 0, None),
         ] {
-            let found = windows.find(life, 0, position).map(|window| window.from());
+            let found = windows.find(life, 0, position).map(|window| window.cut.from);
             assert_eq!(found, from, "life {life} at {position}");
         }
         assert!(windows.find(1, 7, 0).is_none(), "another segment");
@@ -220,7 +220,7 @@ mod tests {
         }
         let again = Rc::new(Window::new(Cut { to: 8_192, ..cut }, u64::MAX));
         let before = windows.insert(2, 0, &again, Stage::Spent).unwrap();
-        assert_eq!((before.to(), windows.bytes()), (4_096, 3 * 4_096 + 8_192));
+        assert_eq!((before.cut.to, windows.bytes()), (4_096, 3 * 4_096 + 8_192));
         assert!(windows.remove(2, 0, &before).is_none(), "not the one that is kept");
         assert_eq!(windows.trim(1, 20).len(), 2);
         assert!(windows.find(1, 20, 0).is_some() && windows.find(2, 0, 0).is_some());
