@@ -18,22 +18,14 @@ pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<By
             Take::Stop => break,
             Take::Whole => run.push(bytes),
             Take::Part(messages) => {
-                add::<P>(selection, &mut run);
-                let read = |at: usize, into: &mut [u8]| {
-                    into.copy_from_slice(&bytes[at..][..into.len()]);
-                };
+                selection.copied(run.concat().into());
+                run.clear();
+                let read = |at, into: &mut [u8]| into.copy_from_slice(&bytes[at..][..into.len()]);
                 let slice = view.slices.cut(messages, read);
                 selection.header(&slice);
                 run.push(&bytes[slice.frames]);
             }
         }
     }
-    add::<P>(selection, &mut run);
-}
-
-fn add<P: Platform>(selection: &mut Selection<BytesOf<P>>, run: &mut Vec<&[u8]>) {
-    if !run.is_empty() {
-        selection.copied(run.concat().into());
-        run.clear();
-    }
+    selection.copied(run.concat().into());
 }

@@ -8,7 +8,6 @@ use corelog_io::Platform;
 use super::LogView;
 use super::select::{Selection, Take};
 use crate::resources::BytesOf;
-use crate::resources::tail_cache::BatchPlace;
 
 /// Bytes of a batch up to which a part of it is made in a few microseconds.
 const QUICK_TO_CUT: u64 = 64 << 10;
@@ -26,32 +25,28 @@ pub(super) fn serve<P: Platform>(view: &LogView<P>, selection: &mut Selection<By
     let memory = view.memory.borrow();
     let Some(first) = memory.find_offset(selection.next()) else { return };
     view.shared.tail_was_read();
-    let mut run: Option<Range<u64>> = None;
+    let start = memory.batches()[first].position;
+    let mut run = start..start;
     for place in memory.batches().range(first..) {
         match selection.take(place.base_offset, place.message_count, place.len) {
-            Take::Skip => {}
-            Take::Stop => break,
-            Take::Whole => match &mut run {
-                Some(run) => run.end = place.end(),
-                None => run = Some(place.position..place.end()),
-            },
+            Take::Skip | Take::Stop => break,
+            Take::Whole => run.end = place.end(),
             Take::Part(messages) => {
-                if let Some(run) = run.take() {
-                    add(view, selection, run);
-                }
-                add_part(view, selection, *place, messages);
+                let position = |at: usize| place.position + at as u64;
+                let slice = view.slices.cut(messages, |at, into| copy(view, position(at), into));
+                add(view, selection, run);
+                selection.header(&slice);
+                run = position(slice.frames.start)..position(slice.frames.end);
             }
         }
         if selection.is_done() {
             break;
         }
     }
-    if let Some(run) = run {
-        add(view, selection, run);
-    }
+    add(view, selection, run);
 }
 
-/// Adds a run of whole batches.
+/// Adds the bytes at these positions.
 fn add<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>, run: Range<u64>) {
     let memory = view.memory.borrow();
     let rest = memory.cover(run.start, run.end, |bytes, range| selection.view(bytes, range));
@@ -60,39 +55,24 @@ fn add<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>, ru
     }
 }
 
-/// Adds some messages of one batch.
-fn add_part<P: Platform>(
-    view: &LogView<P>,
-    selection: &mut Selection<BytesOf<P>>,
-    place: BatchPlace,
-    messages: Range<u32>,
-) {
-    let memory = view.memory.borrow();
-    let slice = view.slices.cut(messages, |at, into| {
-        let from = place.position + at as u64;
-        let (to, mut filled) = (from + into.len() as u64, 0);
-        let rest = memory.cover(from, to, |bytes, range| {
-            into[filled..][..range.len()].copy_from_slice(&bytes.as_ref()[range.clone()]);
-            filled += range.len();
-        });
-        if rest < to {
-            into[filled..].copy_from_slice(&view.end.unsent(rest..to));
-        }
+/// Fills `into` with the bytes at position `from`.
+fn copy<P: Platform>(view: &LogView<P>, from: u64, into: &mut [u8]) {
+    let (to, mut filled) = (from + into.len() as u64, 0);
+    let rest = view.memory.borrow().cover(from, to, |bytes, range| {
+        into[filled..][..range.len()].copy_from_slice(&bytes.as_ref()[range.clone()]);
+        filled += range.len();
     });
-    selection.header(&slice);
-    let position = |at: usize| place.position + at as u64;
-    add(view, selection, position(slice.frames.start)..position(slice.frames.end));
+    if rest < to {
+        into[filled..].copy_from_slice(&view.end.unsent(rest..to));
+    }
 }
 
 /// Offset of the first batch in memory at or after `time`, where no batch outside of memory can
 /// be the first.
 pub(super) fn first_at<P: Platform>(view: &LogView<P>, time: u64, start: u64) -> Option<u64> {
     let memory = view.memory.borrow();
-    let first = memory.batches().front()?;
-    if first.base_offset <= start && first.base_timestamp >= time {
-        return Some(first.base_offset);
-    }
-    memory.find_time(time).map(|index| memory.batches()[index].base_offset)
+    let found = memory.find_time(time).map(|index| memory.batches()[index].base_offset);
+    found.or_else(|| first_behind(view, time, start))
 }
 
 /// Offset of the first batch in memory at or after `time`, where memory reaches back to offset

@@ -119,7 +119,7 @@ pub enum Served {
 impl<B: SharedBytes> Polled<B> {
     /// Bytes of all pieces.
     pub(crate) fn len(&self) -> usize {
-        self.pieces.iter().map(Piece::len).sum()
+        self.pieces.iter().map(|piece| piece.as_ref().len()).sum()
     }
 }
 
@@ -137,16 +137,6 @@ pub enum Piece<B> {
     },
     /// Bytes on the heap: a copy of the tail that is not dispatched yet, or a journaled batch.
     Copied(Bytes),
-}
-
-impl<B> Piece<B> {
-    fn len(&self) -> usize {
-        match self {
-            Piece::Header(header) => header.len(),
-            Piece::View { range, .. } => range.len(),
-            Piece::Copied(bytes) => bytes.len(),
-        }
-    }
 }
 
 impl<B: SharedBytes> AsRef<[u8]> for Piece<B> {
@@ -177,23 +167,23 @@ pub(crate) fn poll_memory<P: Platform>(
         return None;
     }
     selection.batch_max = reader.batch_max();
-    serve_memory(view, &mut selection, end);
+    while !selection.is_done() && serve_memory(view, &mut selection, end) {}
     selection.into_reply(Served::FromMemory).ok()
 }
 
-/// Serves a poll for as long as its next offset is in the tail or the backlog.
-fn serve_memory<P: Platform>(view: &LogView<P>, selection: &mut Selection<BytesOf<P>>, end: u64) {
-    while !selection.is_done() {
-        let before = selection.next();
-        match source(view, before, end) {
-            Source::Memory => memory::serve(view, selection),
-            Source::Backlog => backlog::serve(view, selection),
-            _ => return,
-        }
-        if selection.next() == before {
-            return;
-        }
+/// Serves from the tail or the backlog, whichever holds the next offset. False if nothing was served.
+fn serve_memory<P: Platform>(
+    view: &LogView<P>,
+    into: &mut Selection<BytesOf<P>>,
+    end: u64,
+) -> bool {
+    let before = into.next();
+    match source(view, before, end) {
+        Source::Memory => memory::serve(view, into),
+        Source::Backlog => backlog::serve(view, into),
+        _ => {}
     }
+    into.next() > before
 }
 
 /// The poll, in the log from `start` to `end`. `query.from` is not [`From::Next`].
@@ -218,16 +208,9 @@ pub(crate) async fn poll<P: Platform>(
     let (mut held, mut served) = (view.shared.hold(), Served::FromMemory);
     while !selection.is_done() {
         let step = match source(view, selection.next(), end) {
-            Source::Nobody => break,
-            Source::Memory | Source::Backlog => {
-                let before = selection.next();
-                serve_memory(view, &mut selection, end);
-                // Batches after the backlog may have left the tail.
-                if selection.next() == before {
-                    break;
-                }
-                Ok(())
-            }
+            // Batches after the backlog may have left the tail.
+            Source::Memory | Source::Backlog if serve_memory(view, &mut selection, end) => Ok(()),
+            Source::Nobody | Source::Memory | Source::Backlog => break,
             // The next segment is waited for: see `Held::is_too_much`.
             Source::Segment(_) if selection.has_any() && held.is_too_much() => break,
             Source::Segment(segment) => {
