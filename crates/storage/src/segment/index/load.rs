@@ -1,9 +1,9 @@
 //! Loads an index in bounded memory, whatever its file holds.
 
-use corelog_format::INDEX_ENTRY_LEN;
+use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
 use corelog_io::{BLOCK, File, IoError, Open, align_up};
 
-use super::SparseIndex;
+use super::{POSITION_MAX, SparseIndex};
 
 /// Read at once: whole entries in whole blocks. The index of 1 GiB at a step of 64 KiB.
 const PIECE: usize = 4 * (INDEX_ENTRY_LEN * BLOCK);
@@ -41,7 +41,7 @@ pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Opti
 }
 
 /// An index of at most `max` entries: where it is full, its step is doubled.
-struct Thinned {
+pub(super) struct Thinned {
     index: SparseIndex,
     /// The last entry that was seen: offset and position.
     last: Option<(u64, u64)>,
@@ -52,32 +52,33 @@ struct Thinned {
 }
 
 impl Thinned {
-    fn new(step: u64, max: usize) -> Self {
+    pub(super) fn new(step: u64, max: usize) -> Self {
         Thinned { index: SparseIndex::default(), last: None, seen: 0, step, max }
     }
 
-    /// Adds the entries of a piece of the file; false where they end in it.
-    fn add(&mut self, piece: &[u8]) -> bool {
-        let parsed = SparseIndex::parse(piece);
-        for entry in parsed.entries() {
+    /// Adds the entries of a piece of the file. False if one does not ascend: padding, a torn entry or foreign bytes.
+    pub(super) fn add(&mut self, piece: &[u8]) -> bool {
+        for raw in piece.as_chunks().0 {
+            let entry = IndexEntry::decode(raw);
             let place = (entry.base_offset, entry.position);
-            if self.last.is_some_and(|last| last.0 >= place.0 || last.1 >= place.1) {
+            let ascends = self.last.is_none_or(|last| last.0 < place.0 && last.1 < place.1);
+            if !ascends || *raw == [0; INDEX_ENTRY_LEN] || entry.position > POSITION_MAX {
                 return false;
             }
             self.last = Some(place);
             self.seen += 1;
-            self.index.note(*entry, self.step);
+            self.index.note(entry, self.step);
             while self.index.entries().len() > self.max {
                 self.step = self.step.saturating_mul(2);
                 let all = std::mem::take(&mut self.index);
                 all.entries().iter().for_each(|entry| self.index.note(*entry, self.step));
             }
         }
-        parsed.entries().len() == piece.len() / INDEX_ENTRY_LEN
+        true
     }
 
     /// The index as its file has it, or to be written as a whole where some entries were left out.
-    fn into_index(mut self) -> SparseIndex {
+    pub(super) fn into_index(mut self) -> SparseIndex {
         match self.seen == self.index.entries.len() {
             true => self.index.saved = self.seen,
             false => self.index.longer = true,
@@ -90,7 +91,6 @@ impl Thinned {
 mod tests {
     use std::path::Path;
 
-    use corelog_format::IndexEntry;
     use corelog_io::sim::Sim;
     use corelog_io::{Buf, Disk, IoOp, Open, Platform};
 

@@ -26,28 +26,6 @@ pub(crate) struct SparseIndex {
 }
 
 impl SparseIndex {
-    /// Entries of an index file, up to the first that does not ascend: zeros, a torn entry or
-    /// another file's content end it. The file may be padded.
-    pub(crate) fn parse(bytes: &[u8]) -> Self {
-        let mut entries: Vec<IndexEntry> = Vec::new();
-        for chunk in bytes.chunks_exact(INDEX_ENTRY_LEN) {
-            let Ok(raw) = <&[u8; INDEX_ENTRY_LEN]>::try_from(chunk) else { break };
-            let entry = IndexEntry::decode(raw);
-            let ascends = match entries.last() {
-                Some(last) => {
-                    entry.base_offset > last.base_offset && entry.position > last.position
-                }
-                None => entry.base_timestamp != 0 || entry.base_offset != 0 || entry.position != 0,
-            };
-            if !ascends || entry.position > POSITION_MAX {
-                break;
-            }
-            entries.push(entry);
-        }
-        let saved = entries.len();
-        SparseIndex { entries, saved, longer: false }
-    }
-
     /// Up to `count` entries, from the one at or before `position`.
     pub(crate) fn excerpt(&self, position: u64, count: usize) -> SparseIndex {
         let first =
@@ -67,11 +45,7 @@ impl SparseIndex {
         {
             self.forget_last(1);
         }
-        let due = match self.entries.last() {
-            Some(last) => entry.position / step > last.position / step,
-            None => true,
-        };
-        if due {
+        if self.entries.last().is_none_or(|last| entry.position / step > last.position / step) {
             // Most of many partitions never get a second entry.
             self.entries.reserve_exact(usize::from(self.entries.is_empty()));
             self.entries.push(entry);
@@ -96,22 +70,22 @@ impl SparseIndex {
 
     /// The last entry at or below `offset`.
     pub(crate) fn at_offset(&self, offset: u64) -> Option<IndexEntry> {
-        let behind = self.entries.partition_point(|entry| entry.base_offset <= offset);
-        behind.checked_sub(1).map(|i| self.entries[i])
+        let count = self.entries.partition_point(|entry| entry.base_offset <= offset);
+        self.entries[..count].last().copied()
     }
 
     /// The last entry from offset `from` on whose batch is older than `timestamp`: the first batch
     /// at or after it cannot stand before that entry where time ascends from `from` on.
     pub(crate) fn before_time(&self, from: u64, timestamp: u64) -> Option<IndexEntry> {
         let entries = &self.entries[self.entries.partition_point(|e| e.base_offset < from)..];
-        let behind = entries.partition_point(|entry| entry.base_timestamp < timestamp);
-        behind.checked_sub(1).map(|i| entries[i])
+        let count = entries.partition_point(|entry| entry.base_timestamp < timestamp);
+        entries[..count].last().copied()
     }
 
     /// The last entry at or below file position `position`.
     pub(crate) fn at_position(&self, position: u64) -> Option<IndexEntry> {
-        let behind = self.entries.partition_point(|entry| entry.position <= position);
-        behind.checked_sub(1).map(|i| self.entries[i])
+        let count = self.entries.partition_point(|entry| entry.position <= position);
+        self.entries[..count].last().copied()
     }
 
     /// Entries that are not in the file.
@@ -124,45 +98,37 @@ impl SparseIndex {
         self.saved < self.entries.len() || (self.longer && !self.entries.is_empty())
     }
 
-    /// Blocks that bring an index file up to date: position and bytes, the last block zero-padded.
-    /// `None` where nothing is unsaved, or no buffer is free (then it is done later).
-    fn unsaved<B: Buf>(&self, alloc: impl FnOnce(usize) -> Option<B>) -> Option<(u64, B::Bytes)> {
-        if !self.is_unsaved() {
-            return None;
-        }
-        // At least the last entry: a file that is too long may lack none.
-        let first = self.saved.min(self.entries.len() - 1);
-        let start = align_down((first * INDEX_ENTRY_LEN) as u64) as usize;
-        let end = self.entries.len() * INDEX_ENTRY_LEN;
-        let len = align_up((end - start) as u64) as usize;
-        let mut buf = alloc(len)?;
-        let first = start / INDEX_ENTRY_LEN;
-        let bytes = buf.as_mut();
-        bytes.fill(0);
-        for (i, entry) in self.entries[first..].iter().enumerate() {
-            let raw = entry.encode();
-            let at = (first + i) * INDEX_ENTRY_LEN;
-            // The first entry may straddle the block boundary: only its rest belongs here.
-            let skip = start.saturating_sub(at);
-            let to = at + skip - start;
-            bytes[to..to + INDEX_ENTRY_LEN - skip].copy_from_slice(&raw[skip..]);
-        }
-        Some((start as u64, buf.freeze(len)))
-    }
-
     /// The write that brings the file up to date; remember its end with [`SparseIndex::mark_saved`].
+    /// `None` if nothing is unsaved, or no buffer is free.
     pub(crate) fn save<B: Buf>(
         &self,
         alloc: impl FnOnce(usize) -> Option<B>,
     ) -> Option<IndexWrite<B::Bytes>> {
-        let (at, bytes) = self.unsaved(alloc)?;
-        Some(IndexWrite { at, bytes, entries: self.entries.len() })
+        if !self.is_unsaved() {
+            return None;
+        }
+        // At least the last entry: a file that is too long may lack none.
+        let entries = self.entries.len();
+        let start = align_down((self.saved.min(entries - 1) * INDEX_ENTRY_LEN) as u64) as usize;
+        let len = align_up((entries * INDEX_ENTRY_LEN - start) as u64) as usize;
+        let mut buf = alloc(len)?;
+        let encoded = encode(&self.entries[start / INDEX_ENTRY_LEN..]);
+        // The first entry may straddle the block boundary.
+        let bytes = &encoded[start % INDEX_ENTRY_LEN..];
+        buf.as_mut()[..bytes.len()].copy_from_slice(bytes);
+        buf.as_mut()[bytes.len()..].fill(0);
+        Some(IndexWrite { at: start as u64, bytes: buf.freeze(len), entries })
     }
 
     pub(crate) fn mark_saved(&mut self, entries: usize) {
         self.saved = self.saved.max(entries.min(self.entries.len()));
         self.longer &= entries != self.entries.len();
     }
+}
+
+/// The bytes of an index file or object.
+pub(crate) fn encode(entries: &[IndexEntry]) -> Vec<u8> {
+    entries.iter().map(IndexEntry::encode).collect::<Vec<_>>().into_flattened()
 }
 
 /// One write of an index file.
@@ -189,23 +155,25 @@ mod tests {
         IndexEntry { base_offset: n * 10, base_timestamp: 1000 + n, position: n * 65536 }
     }
 
-    fn bytes(entries: &[IndexEntry]) -> Vec<u8> {
-        entries.iter().flat_map(|e| e.encode()).collect()
+    fn parse(bytes: &[u8]) -> SparseIndex {
+        let mut loaded = load::Thinned::new(1, usize::MAX);
+        loaded.add(bytes);
+        loaded.into_index()
     }
 
     #[test]
     fn parsing_stops_where_entries_stop_ascending() {
         let good = [entry(0), entry(1), entry(2)];
-        assert_eq!(SparseIndex::parse(&bytes(&good)).entries(), good);
-        let mut padded = bytes(&good);
+        assert_eq!(parse(&encode(&good)).entries(), good);
+        let mut padded = encode(&good);
         padded.extend([0; 4096]);
-        assert_eq!(SparseIndex::parse(&padded).entries(), good);
-        assert_eq!(SparseIndex::parse(&bytes(&good)[..71]).entries(), &good[..2], "torn entry");
-        assert_eq!(SparseIndex::parse(&bytes(&[entry(2), entry(1)])).entries(), &[entry(2)]);
+        assert_eq!(parse(&padded).entries(), good);
+        assert_eq!(parse(&encode(&good)[..71]).entries(), &good[..2], "torn entry");
+        assert_eq!(parse(&encode(&[entry(2), entry(1)])).entries(), &[entry(2)]);
         let beyond = IndexEntry { position: 1 << 63, ..entry(3) };
-        assert_eq!(SparseIndex::parse(&bytes(&[entry(0), beyond])).entries(), &[entry(0)]);
-        assert!(SparseIndex::parse(&[0; 240]).entries().is_empty());
-        assert!(SparseIndex::parse(&[]).entries().is_empty());
+        assert_eq!(parse(&encode(&[entry(0), beyond])).entries(), &[entry(0)]);
+        assert!(parse(&[0; 240]).entries().is_empty());
+        assert!(parse(&[]).entries().is_empty());
     }
 
     #[test]
@@ -221,7 +189,7 @@ mod tests {
 
     #[test]
     fn lookups_give_the_last_entry_at_or_below() {
-        let index = SparseIndex::parse(&bytes(&[entry(0), entry(1), entry(2)]));
+        let index = parse(&encode(&[entry(0), entry(1), entry(2)]));
         assert_eq!(index.at_offset(9), Some(entry(0)));
         assert_eq!(index.at_offset(10), Some(entry(1)));
         assert_eq!(index.at_offset(u64::MAX), Some(entry(2)));
@@ -230,13 +198,13 @@ mod tests {
         assert_eq!(index.before_time(1, 1001), None);
         assert_eq!(index.before_time(1, 1002), Some(entry(1)));
         assert_eq!(index.at_position(65535), Some(entry(0)));
-        let later = SparseIndex::parse(&bytes(&[entry(3)]));
+        let later = parse(&encode(&[entry(3)]));
         assert_eq!(later.at_offset(29), None);
     }
 
     #[test]
     fn cutting_drops_entries_at_and_above() {
-        let mut index = SparseIndex::parse(&bytes(&[entry(0), entry(1), entry(2)]));
+        let mut index = parse(&encode(&[entry(0), entry(1), entry(2)]));
         index.cut(65536 * 3);
         assert!(!index.is_unsaved());
         index.cut(65536);
@@ -250,7 +218,7 @@ mod tests {
 
     #[test]
     fn what_a_batch_says_of_itself_stands() {
-        let mut index = SparseIndex::parse(&bytes(&[entry(0), entry(1)]));
+        let mut index = parse(&encode(&[entry(0), entry(1)]));
         index.note(entry(1), 65536);
         assert!(!index.is_unsaved());
         let other = IndexEntry { base_timestamp: 7, ..entry(1) };
