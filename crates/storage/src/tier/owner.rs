@@ -304,7 +304,7 @@ impl Bucket {
     ) -> Result<RemoteCatalog, TierError> {
         let before = before.unwrap_or_default();
         if !self.is_probed {
-            probe(&*self.store, self.owner.id).await?;
+            probe_store(&*self.store, self.owner.id).await?;
             self.is_probed = true;
         }
         let live: HashSet<u64> = catalog.partitions.iter().map(|p| p.incarnation).collect();
@@ -394,8 +394,11 @@ pub(super) async fn read_catalog(
     Ok(Some((RemoteCatalog::decode(&bytes).map_err(failed)?, version)))
 }
 
-/// Refuses a store that ignores either condition: it could not keep a former owner out.
-pub(super) async fn probe(store: &dyn ObjectStore, owner: u64) -> Result<(), TierError> {
+/// Checks that `owner` can write to the store, and that the store honours the conditions that keep a former owner out.
+///
+/// # Errors
+/// `Store` or `Unconditional`.
+pub async fn probe_store(store: &dyn ObjectStore, owner: u64) -> Result<(), TierError> {
     let key = format!("probe-{owner}");
     let put = |text: &'static str, expected| store.put_if(&key, Bytes::from(text), expected);
     store.delete(&key).await?;

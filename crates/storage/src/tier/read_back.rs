@@ -3,14 +3,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use corelog_format::checksum::{Xxh3Stream, xxh3};
+use corelog_format::checksum::Xxh3Stream;
 use corelog_format::tier::{Summary, Walk};
 use corelog_format::{FileKind, IndexEntry};
 use corelog_io::store::found;
 use corelog_io::{IoError, Platform, Spawn};
 
 use super::fetch::Object;
-use super::{Tier, TierError, is_over};
+use super::{Tier, TierError, is_over, upload};
 use crate::segment::audit::Audit;
 
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
@@ -62,12 +62,11 @@ impl<P: Platform> Tier<P> {
         }
         let mut summary = Summary::new(object.walk(Vec::new()));
         self.read_back(object, pace, |bytes| summary.feed(bytes)).await?;
-        summary.finish();
-        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
-        let is_original = xxh3(&index) == object.segment.index_checksum;
+        let (rebuilt, index) = upload::describe(object.segment, &mut summary);
+        let is_original = rebuilt.index_checksum == object.segment.index_checksum;
         if is_original {
             let key = object.segment.key(object.incarnation, FileKind::Index);
-            self.store.put(&key, index.into()).await?;
+            self.store.put(&key, index).await?;
         }
         Ok(is_original)
     }

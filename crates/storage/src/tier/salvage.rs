@@ -12,7 +12,8 @@ use corelog_format::tier::{
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, IndexEntry, parse_gap_file_name};
 use corelog_io::store::{ObjectStore, Version, found};
 
-use super::TierError;
+use super::{TierError, upload};
+use crate::segment::index;
 
 const PIECE_BYTES: u64 = 1 << 20;
 /// No offset in a manifest is higher.
@@ -232,23 +233,16 @@ impl Listing {
         for at in (0..log.bytes).step_by(PIECE_BYTES as usize) {
             summary.feed(&store.get_range(&key, at..log.bytes.min(at + PIECE_BYTES)).await?);
         }
-        let (checksum, sound_end) = (summary.finish(), summary.sound_end());
+        let (mut log, _) = upload::describe(log, &mut summary);
         // The walk expects endless batches, so a sound log has one loss, which begins at its end.
         let is_damaged =
             log.bytes == 0 || summary.lost.as_ref().is_some_and(|lost| lost.position < log.bytes);
-        let end = sound_end.max(next.filter(|_| is_damaged).unwrap_or(0));
+        let end = summary.sound_end().max(next.filter(|_| is_damaged).unwrap_or(0));
         // Without the stored index, a reader could not pass the damage.
-        let entries = if summary.confirms(&hints) { &hints } else { &summary.index };
-        let index: Vec<u8> = entries.iter().flat_map(IndexEntry::encode).collect();
-        Ok((end > log.base).then_some(RemoteSegment {
-            end,
-            checksum,
-            index_checksum: xxh3(&index),
-            last_timestamp: summary.last_timestamp,
-            is_damaged,
-            time_goes_back: summary.time_goes_back,
-            ..log
-        }))
+        if summary.confirms(&hints) {
+            log.index_checksum = xxh3(&index::encode(&hints));
+        }
+        Ok((end > log.base).then_some(RemoteSegment { end, is_damaged, ..log }))
     }
 }
 

@@ -5,19 +5,12 @@ use corelog_format::tier::{CATALOG_KEY, RemoteCatalog, RemoteManifest, manifest_
 use corelog_io::store::{ObjectStore, StoreErrorKind};
 
 use super::TierError;
-use super::owner::{probe, read_catalog};
+pub use super::owner::probe_store;
+use super::owner::read_catalog;
 use super::salvage::{Fetched, fetch};
 
 /// Attempts at a conditional write that a running owner keeps winning.
 const ATTEMPTS: usize = 20;
-
-/// Checks that `owner` can write to the store, and that the store honours conditions.
-///
-/// # Errors
-/// `Store` or `Unconditional`.
-pub async fn probe_store(store: &dyn ObjectStore, owner: u64) -> Result<(), TierError> {
-    probe(store, owner).await
-}
 
 /// Makes `owner` the owner of the bucket, if `accept` takes its catalog. Returns the stored catalog and
 /// what `accept` made of it.
@@ -35,7 +28,7 @@ pub async fn take_over<T, E: From<TierError>>(
         let (mut catalog, version) = read_catalog(store).await?.ok_or(TierError::NoCatalog)?;
         let accepted = accept(&catalog)?;
         if attempt == 0 {
-            probe(store, owner).await?;
+            probe_store(store, owner).await?;
         }
         attempt += 1;
         catalog.generation = (catalog.generation + 1).max(now_us / 1_000_000);

@@ -15,6 +15,7 @@ use super::fetch::Object;
 use super::turns::Turn;
 use super::{Tier, TierError};
 use crate::canary::{self, Canary};
+use crate::segment::index;
 use crate::signal::Promise;
 
 /// Bytes that are read and verified at once.
@@ -66,37 +67,28 @@ impl<P: Platform> Tier<P> {
             };
             sent.push(self.send(request, turn, Rc::clone(&failure)));
         }
-        let checksum = summary.finish();
+        let (mut described, index) = describe(segment, &mut summary);
         // The bucket could not serve such a batch, so its file must stay.
         if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
             return Err(crate::error::newer_format(local.path.to_owned(), lost.why).into());
         }
-        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
-        let index_checksum = checksum::xxh3(&index);
-        let index =
-            self.store.put(&segment.key(local.incarnation, FileKind::Index), Bytes::from(index));
+        let index = self.store.put(&segment.key(local.incarnation, FileKind::Index), index);
         for part in sent {
             part.await.ok_or(TierError::Closed)?;
         }
         index.await?;
         failure.get().cloned().map_or(Ok(()), Err)?;
-        let is_damaged = summary.lost.is_some();
-        if is_damaged && !canary::is(Canary::TrustedRead) {
-            local.confirm(checksum).await?;
+        if described.is_damaged && !canary::is(Canary::TrustedRead) {
+            local.confirm(described.checksum).await?;
         }
         if let Some(upload) = upload {
             upload.finish().await?;
         }
         // Batches that cannot be read may be as late as the partition says.
-        let unseen = if is_damaged { segment.last_timestamp } else { 0 };
-        Ok(RemoteSegment {
-            checksum,
-            index_checksum,
-            last_timestamp: summary.last_timestamp.max(unseen),
-            is_damaged,
-            time_goes_back: summary.time_goes_back,
-            ..segment
-        })
+        if described.is_damaged {
+            described.last_timestamp = described.last_timestamp.max(segment.last_timestamp);
+        }
+        Ok(described)
     }
 
     /// Permission to hold about `bytes` for [`Tier::upload_bytes`].
@@ -117,18 +109,10 @@ impl<P: Platform> Tier<P> {
             summary.feed(bytes);
             self.platform.spawn().yield_now().await;
         }
-        let checksum = summary.finish();
-        let index: Vec<u8> = summary.index.iter().flat_map(IndexEntry::encode).collect();
-        let segment = RemoteSegment {
-            checksum,
-            index_checksum: checksum::xxh3(&index),
-            last_timestamp: summary.last_timestamp.max(object.segment.last_timestamp),
-            is_damaged: summary.lost.is_some(),
-            time_goes_back: summary.time_goes_back,
-            ..object.segment
-        };
+        let (mut segment, index) = describe(object.segment, &mut summary);
+        segment.last_timestamp = segment.last_timestamp.max(object.segment.last_timestamp);
         self.store.put(&segment.key(object.incarnation, FileKind::Log), log).await?;
-        self.store.put(&segment.key(object.incarnation, FileKind::Index), index.into()).await?;
+        self.store.put(&segment.key(object.incarnation, FileKind::Index), index).await?;
         Ok(segment)
     }
 
@@ -149,6 +133,20 @@ impl<P: Platform> Tier<P> {
         });
         ended
     }
+}
+
+/// Ends `summary`. Returns `segment` with the facts from it, and the index object.
+pub(super) fn describe(
+    mut segment: RemoteSegment,
+    summary: &mut Summary,
+) -> (RemoteSegment, Bytes) {
+    segment.checksum = summary.finish();
+    let index = index::encode(&summary.index);
+    segment.index_checksum = checksum::xxh3(&index);
+    segment.last_timestamp = summary.last_timestamp;
+    segment.is_damaged = summary.lost.is_some();
+    segment.time_goes_back = summary.time_goes_back;
+    (segment, index.into())
 }
 
 impl<F: File> Local<'_, F> {
