@@ -55,6 +55,7 @@ pub(crate) struct Place {
     pub(crate) len: u32,
 }
 
+#[derive(Default)]
 pub(crate) struct Entry {
     /// The offset after its last.
     pub(crate) end: u64,
@@ -71,9 +72,10 @@ pub(crate) struct Entry {
     cost: Cell<u64>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Stage {
     /// A poll has asked for it and not yet seen it.
+    #[default]
     Wanted,
     Live,
     /// A reader has reached its end.
@@ -87,6 +89,20 @@ impl Entry {
         let content = self.content.get();
         self.stage.set(if content.is_some() { Stage::Live } else { Stage::Wanted });
         content.ok_or_else(|| self.arrived.wait())
+    }
+
+    /// Stores the result of its fetch.
+    pub(super) fn fill(&self, content: Content, now_us: u64) {
+        let cost = match &content {
+            Content::Index(index) => size_of_val(&index[..]),
+            Content::Batches(batches) => batches.bytes.len() + size_of_val(&batches.places[..]),
+            Content::Missing | Content::Failed(_) => 0,
+        };
+        self.cost.set((cost as u64).max(COST_MIN));
+        self.arrived_us.set(now_us);
+        self.used_us.set(now_us);
+        let _ = self.content.set(content);
+        self.arrived.raise();
     }
 
     pub(crate) fn spend(&self) {
@@ -116,17 +132,16 @@ impl Entry {
 
 pub(crate) struct Cache {
     entries: RefCell<BTreeMap<Key, Rc<Entry>>>,
-    bytes: Cell<u64>,
     limit: u64,
 }
 
 impl Cache {
     pub(super) fn new(limit: usize) -> Self {
-        Cache { entries: RefCell::default(), bytes: Cell::new(0), limit: limit as u64 }
+        Cache { entries: RefCell::default(), limit: limit as u64 }
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes.get()
+        self.entries.borrow().values().map(|entry| entry.cost.get()).sum()
     }
 
     /// The entry of `key`'s kind that holds its offset.
@@ -136,7 +151,6 @@ impl Cache {
         let (found, entry) = (*found, Rc::clone(entry));
         if entry.has_expired(now_us) {
             entries.remove(&found);
-            self.bytes.update(|bytes| bytes - entry.cost.get());
             return None;
         }
         (key.2 < entry.end).then_some(entry)
@@ -144,10 +158,7 @@ impl Cache {
 
     /// Drops the entries of a partition, one of whose objects was replaced.
     pub(crate) fn forget(&self, incarnation: u64) {
-        let mut entries = self.entries.borrow_mut();
-        for (_, entry) in entries.extract_if(.., |key, _| key.0 == incarnation) {
-            self.bytes.update(|bytes| bytes - entry.cost.replace(0));
-        }
+        self.entries.borrow_mut().retain(|key, _| key.0 != incarnation);
     }
 
     /// The first offset of the next entry of `key`'s kind.
@@ -170,6 +181,7 @@ impl Cache {
         is_ahead: bool,
         now_us: u64,
     ) -> Option<Rc<Entry>> {
+        let mut bytes = self.bytes();
         let (mut entries, cost) = (self.entries.borrow_mut(), len.max(COST_MIN));
         let stays = |entry: &Entry| match is_ahead {
             true => entry.is_live(now_us),
@@ -184,46 +196,16 @@ impl Cache {
         if !fits {
             return None;
         }
-        while self.bytes.get() + cost > self.limit {
+        while bytes + cost > self.limit {
             let others = entries.iter().filter(|(_, entry)| !stays(entry));
             let oldest =
                 others.min_by_key(|(_, entry)| (entry.is_live(now_us), entry.used_us.get()));
             let Some(oldest) = oldest.map(|(key, _)| *key) else { break };
-            let freed = entries.remove(&oldest).map_or(0, |entry| entry.cost.get());
-            self.bytes.update(|bytes| bytes - freed);
+            bytes -= entries.remove(&oldest).map_or(0, |entry| entry.cost.get());
         }
-        let entry = Rc::new(Entry {
-            end,
-            len,
-            run,
-            has_led: Cell::new(false),
-            content: OnceCell::new(),
-            arrived: Rc::default(),
-            arrived_us: Cell::new(now_us),
-            used_us: Cell::new(now_us),
-            stage: Cell::new(if is_ahead { Stage::Live } else { Stage::Wanted }),
-            cost: Cell::new(cost),
-        });
-        let replaced = entries.insert(key, Rc::clone(&entry)).map_or(0, |old| old.cost.replace(0));
-        self.bytes.update(|bytes| bytes + cost - replaced);
+        let stage = Cell::new(if is_ahead { Stage::Live } else { Stage::Wanted });
+        let entry = Rc::new(Entry { end, len, run, stage, cost: cost.into(), ..Entry::default() });
+        entries.insert(key, Rc::clone(&entry));
         Some(entry)
-    }
-
-    /// The fetch of a reserved entry has ended.
-    pub(super) fn fill(&self, entry: &Entry, content: Content, now_us: u64) {
-        let cost = match &content {
-            Content::Index(index) => size_of_val(&index[..]),
-            Content::Batches(batches) => batches.bytes.len() + size_of_val(&batches.places[..]),
-            Content::Missing | Content::Failed(_) => 0,
-        };
-        // An entry that was replaced meanwhile counts for nothing.
-        if entry.cost.get() > 0 {
-            let cost = (cost as u64).max(COST_MIN);
-            self.bytes.update(|bytes| bytes + cost - entry.cost.replace(cost));
-        }
-        entry.arrived_us.set(now_us);
-        entry.used_us.set(now_us);
-        let _ = entry.content.set(content);
-        entry.arrived.raise();
     }
 }

@@ -88,11 +88,9 @@ impl<P: Platform> Tier<P> {
         let about = (offsets.end, positions.end - positions.start, run);
         let entry = self.cache.reserve((key.0, false, offsets.start), about, is_ahead, now_us);
         let entry = entry.ok_or(Miss::Later)?;
-        let tier = Rc::clone(self);
-        self.fill(
-            &entry,
-            async move { tier.fetch_batches(object, offsets, positions, hints).await },
-        );
+        self.fill(&entry, async move |it| {
+            it.fetch_batches(object, offsets, positions, hints).await
+        });
         Ok(entry)
     }
 
@@ -118,8 +116,7 @@ impl<P: Platform> Tier<P> {
             None => {
                 let about = (segment.end, segment.bytes / 2048, 0);
                 let entry = self.cache.reserve(key, about, is_ahead, now_us).ok_or(Miss::Later)?;
-                let tier = Rc::clone(self);
-                self.fill(&entry, async move {
+                self.fill(&entry, async move |tier| {
                     Ok(tier.fetch_index(object).await?.map(Content::Index))
                 });
                 entry
@@ -155,18 +152,18 @@ impl<P: Platform> Tier<P> {
     fn fill(
         self: &Rc<Self>,
         entry: &Rc<Entry>,
-        fetch: impl Future<Output = Result<Option<Content>, StoreError>> + 'static,
+        fetch: impl AsyncFnOnce(&Self) -> Result<Option<Content>, StoreError> + 'static,
     ) {
         let (tier, entry) = (Rc::clone(self), Rc::clone(entry));
         self.platform.spawn().spawn(async move {
-            let content = match fetch.await {
+            let content = match fetch(&tier).await {
                 Ok(content) => content.unwrap_or(Content::Missing),
                 Err(error) => {
                     tier.count(|stats| stats.fetch_errors += 1);
                     Content::Failed(error)
                 }
             };
-            tier.cache.fill(&entry, content, tier.now_us());
+            entry.fill(content, tier.now_us());
         });
     }
 
