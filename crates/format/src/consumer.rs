@@ -4,7 +4,7 @@ use crate::reader::Reader;
 use crate::{FormatError, FormatErrorKind, Identifier};
 
 /// Whether a [`Consumer`] is an individual consumer or a group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsumerKind {
     /// Kind 1.
     Consumer,

@@ -15,9 +15,10 @@ pub const SLOT_LEN: usize = 4096;
 pub(crate) const VERSION: u32 = 1;
 
 /// One of the two copies of a record in its file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Slot {
     /// Bytes 0..4096.
+    #[default]
     A,
     /// Bytes 4096..8192.
     B,

@@ -79,6 +79,11 @@ impl IoError {
         IoError { op, path: path.as_ref().to_path_buf(), at: None, source }
     }
 
+    /// An error that does not come from the operating system.
+    pub fn other(op: IoOp, path: impl AsRef<Path>, why: impl fmt::Display) -> Self {
+        IoError::new(op, path, io::Error::other(why.to_string()))
+    }
+
     /// The same error with the byte position where it happened.
     #[must_use]
     pub fn at(mut self, position: u64) -> Self {
@@ -139,6 +144,17 @@ impl IoError {
             None => io::Error::new(self.source.kind(), self.source.to_string()),
         };
         IoError { op: self.op, path: self.path.clone(), at: self.at, source }
+    }
+}
+
+/// Turns the error for a missing path into `None`.
+///
+/// # Errors
+/// Any other error in `result`.
+pub fn found<T>(result: Result<T, IoError>) -> Result<Option<T>, IoError> {
+    match result {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => result.map(Some),
     }
 }
 

@@ -6,7 +6,7 @@ use corelog_format::checksum::xxh32;
 use corelog_format::{ConsumerKind, Identifier};
 
 /// A consumer, or a consumer group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConsumerKey {
     /// Consumer or group. The two have separate id spaces.
     pub kind: ConsumerKind,
@@ -28,10 +28,6 @@ impl ConsumerKey {
     /// A consumer group by its id in the topic.
     pub const fn group(id: u32) -> Self {
         ConsumerKey { kind: ConsumerKind::ConsumerGroup, id }
-    }
-
-    pub(crate) fn sort(self) -> (u8, u32) {
-        (self.kind.code(), self.id)
     }
 }
 

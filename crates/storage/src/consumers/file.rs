@@ -6,11 +6,12 @@ use corelog_format::{
     ConsumerKind, OFFSET_ENTRIES_MAX, OFFSET_RECORD_LEN, OffsetEntry, OffsetRecord, OffsetTable,
     SLOT_LEN, Slot, SlotError,
 };
-use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform};
+use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::dir::PartitionDir;
-use crate::resources::Shared;
+use crate::dir::manifest::WRITE;
 use crate::resources::scheduler::{IoClass, Transfer};
+use crate::resources::{FileOf, Shared};
 
 /// Its name in a partition's directory.
 pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";
@@ -23,16 +24,14 @@ pub(crate) const REFERENCE_DIR: &str = "offsets";
 const READ_BYTES: usize = 1 << 20;
 
 /// Where the next table goes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Table {
-    incarnation: u64,
     sequence: u64,
     next: Slot,
     /// Bytes of each slot; 0 where there is no file.
     slot_len: usize,
-    /// A power cut leaves the file as it is now. What an opening finds may be from a killed process,
-    /// and on its way to the disk still.
-    settled: bool,
+    /// The file was found at startup. A killed process may have left it unsynced.
+    needs_sync: bool,
 }
 
 /// What stands in a partition's directory.
@@ -76,76 +75,50 @@ pub(crate) async fn load<P: Platform>(
     incarnation: u64,
     listed: Listed,
 ) -> (Found, Table, bool) {
-    let disk = shared.platform().disk();
-    match load_once(disk, dir, incarnation, listed).await {
-        (Found::Unread(error), ..) if shared.gave_back(&error).await => {
-            load_once(disk, dir, incarnation, listed).await
-        }
-        loaded => loaded,
-    }
-}
-
-async fn load_once<D: Disk>(
-    disk: &D,
-    dir: &Path,
-    incarnation: u64,
-    listed: Listed,
-) -> (Found, Table, bool) {
-    let mut table = Table { incarnation, sequence: 0, next: Slot::A, slot_len: 0, settled: true };
-    if !listed.own {
-        let found = match listed.reference {
-            true => found_by_reference(disk, dir).await,
-            false => Found::Nothing,
-        };
-        return (found, table, false);
-    }
-    let path = dir.join(CONSUMERS_FILE);
-    let bytes = match read_file(disk, &path, 2 * slot_max() as u64, listed.is_retry).await {
-        Ok(bytes) => bytes,
-        Err(error) if error.is_not_found() => {
-            return (found_by_reference(disk, dir).await, table, false);
-        }
-        Err(error) => return (Found::Unread(error), table, false),
+    let (disk, path) = (shared.platform().disk(), dir.join(CONSUMERS_FILE));
+    let (mut table, mut is_damaged) = (Table::default(), false);
+    let mut read = async || {
+        let bytes = if listed.own { read_own(disk, dir, listed.is_retry).await? } else { None };
+        Ok(match bytes.as_deref().map(OffsetTable::pick) {
+            None if listed.own || listed.reference => adopt(disk, dir).await?,
+            None | Some(Ok(None)) => Found::Nothing,
+            Some(Ok(Some((stored, slot, slot_len)))) if stored.incarnation == incarnation => {
+                let slot_len = if listed.temporary { 0 } else { slot_len };
+                table = Table {
+                    sequence: stored.sequence,
+                    next: slot.other(),
+                    slot_len,
+                    needs_sync: true,
+                };
+                Found::Stored(stored.entries)
+            }
+            // The offsets of another incarnation do not apply.
+            Some(Ok(Some(_)) | Err(SlotError::BothDamaged { .. })) => {
+                is_damaged = true;
+                Found::Nothing
+            }
+            Some(Err(newer)) => {
+                let source =
+                    std::io::Error::new(std::io::ErrorKind::Unsupported, newer.to_string());
+                Found::Newer(IoError::new(IoOp::Read, &path, source))
+            }
+        })
     };
-    match OffsetTable::pick(&bytes) {
-        Ok(None) => (Found::Nothing, table, false),
-        Ok(Some((stored, slot, slot_len))) if stored.incarnation == incarnation => {
-            table.sequence = stored.sequence;
-            table.next = slot.other();
-            (table.slot_len, table.settled) = (if listed.temporary { 0 } else { slot_len }, false);
-            (Found::Stored(stored.entries), table, false)
-        }
-        // Of another life: nobody's here.
-        Ok(Some(_)) | Err(SlotError::BothDamaged { .. }) => (Found::Nothing, table, true),
-        Err(newer) => {
-            let source = std::io::Error::new(std::io::ErrorKind::Unsupported, newer.to_string());
-            (Found::Newer(IoError::new(IoOp::Read, &path, source)), table, false)
-        }
-    }
+    let found = match read().await {
+        Err(error) if shared.gave_back(&error).await => read().await,
+        found => found,
+    };
+    (found.unwrap_or_else(Found::Unread), table, is_damaged)
 }
 
-/// True if the file has a damaged slot, or is missing although it `must_exist`.
-pub(super) async fn is_damaged<D: Disk>(
+/// The bytes of [`CONSUMERS_FILE`], if it exists.
+pub(super) async fn read_own<D: Disk>(
     disk: &D,
     dir: &Path,
-    must_exist: bool,
-) -> Result<bool, IoError> {
-    match read_file(disk, &dir.join(CONSUMERS_FILE), 2 * slot_max() as u64, false).await {
-        Err(error) if error.is_not_found() => Ok(must_exist),
-        read => Ok(!OffsetTable::is_sound(&read?)),
-    }
-}
-
-async fn found_by_reference<D: Disk>(disk: &D, dir: &Path) -> Found {
-    match adopt(disk, dir).await {
-        Ok(entries) if entries.is_empty() => Found::Nothing,
-        Ok(entries) => Found::Adopted(entries),
-        Err(error) => Found::Unread(error),
-    }
-}
-
-fn slot_max() -> usize {
-    OffsetTable::slot_len(OFFSET_ENTRIES_MAX)
+    is_retry: bool,
+) -> Result<Option<Vec<u8>>, IoError> {
+    let max = 2 * OffsetTable::slot_len(OFFSET_ENTRIES_MAX) as u64;
+    found(read_file(disk, &dir.join(CONSUMERS_FILE), max, is_retry).await)
 }
 
 /// The bytes of a file of at most `max` bytes; of a longer one nothing, which is no table. A part
@@ -178,17 +151,13 @@ async fn read_file<D: Disk>(
 
 /// The reference server's files: one a consumer, named by its id. One that is damaged is left out:
 /// that consumer begins again, as it would there.
-async fn adopt<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<OffsetEntry>, IoError> {
+async fn adopt<D: Disk>(disk: &D, dir: &Path) -> Result<Found, IoError> {
     let mut entries = Vec::new();
     for (kind, name) in
         [(ConsumerKind::Consumer, "consumers"), (ConsumerKind::ConsumerGroup, "groups")]
     {
         let dir = dir.join(REFERENCE_DIR).join(name);
-        let names = match disk.list(&dir).await {
-            Err(error) if error.is_not_found() => continue,
-            listed => listed?,
-        };
-        for (name, is_dir) in names {
+        for (name, is_dir) in found(disk.list(&dir).await)?.unwrap_or_default() {
             let id = name.to_str().and_then(|name| name.parse::<u32>().ok());
             let Some(id) = id.filter(|_| !is_dir && entries.len() < OFFSET_ENTRIES_MAX) else {
                 continue;
@@ -199,7 +168,7 @@ async fn adopt<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<OffsetEntry>, IoErro
             }
         }
     }
-    Ok(entries)
+    Ok(if entries.is_empty() { Found::Nothing } else { Found::Adopted(entries) })
 }
 
 impl Table {
@@ -209,29 +178,20 @@ impl Table {
         &mut self,
         dir: &PartitionDir<P>,
     ) -> Result<(), IoError> {
-        if self.settled {
+        if !self.needs_sync {
             return Ok(());
         }
-        let path = dir.path(CONSUMERS_FILE);
-        let how = Open { write: true, short: true, ..Open::default() };
-        match dir.shared.open(&path, how).await {
-            // Somebody removed it: it is made again.
-            Err(error) if error.is_not_found() => {
-                self.slot_len = 0;
-                return Err(error);
-            }
-            opened => {
-                let file = opened?;
-                if let Err(error) = file.sync().await {
-                    self.slot_len = 0;
-                    return Err(error);
-                }
-                file.close().await?;
-            }
+        let opened =
+            dir.shared.open(&dir.path(CONSUMERS_FILE), Open { dsync: false, ..WRITE }).await;
+        if opened.as_ref().is_err_and(IoError::is_not_found) {
+            self.abandon_file();
         }
+        let file = opened?;
+        file.sync().await.inspect_err(|_| self.abandon_file())?;
+        file.close().await?;
         // It may have got its name just before the end.
         dir.sync().await?;
-        self.settled = true;
+        self.needs_sync = false;
         Ok(())
     }
 
@@ -248,32 +208,34 @@ impl Table {
             self.settle(dir).await?;
         }
         let sequence = self.sequence + 1;
-        let stored = OffsetTable { sequence, incarnation: self.incarnation, entries };
-        if need <= self.slot_len {
-            let path = dir.path(CONSUMERS_FILE);
-            let how = Open { write: true, dsync: true, short: true, ..Open::default() };
-            match dir.shared.open(&path, how).await {
-                // Somebody removed it: it is made again.
-                Err(error) if error.is_not_found() => {}
-                opened => {
-                    let file = opened?;
-                    let at = match self.next {
-                        Slot::A => 0,
-                        Slot::B => self.slot_len as u64,
-                    };
-                    write(&dir.shared, &file, &path, &stored, self.slot_len, at).await?;
-                    file.close().await?;
-                    (self.sequence, self.next) = (sequence, self.next.other());
-                    return Ok(());
-                }
-            }
+        let stored = OffsetTable { sequence, incarnation: dir.place.incarnation, entries };
+        let (path, slot_len) = (dir.path(CONSUMERS_FILE), need.max(self.slot_len));
+        let write = async |file: &FileOf<P>, slot| {
+            let mut buf = dir.shared.alloc_soon(slot_len, &path).await?;
+            stored.encode(&mut buf.as_mut()[..slot_len]);
+            let at = if slot == Slot::A { 0 } else { slot_len as u64 };
+            let kind = (IoClass::Metadata, Transfer::SyncedWrite);
+            dir.shared.write_at(kind, file, buf.freeze(slot_len), at).await
+        };
+        // A file that was removed is created again.
+        if need <= self.slot_len
+            && let Some(file) = found(dir.shared.open(&path, WRITE).await)?
+        {
+            write(&file, self.next).await?;
+            file.close().await?;
+            (self.sequence, self.next) = (sequence, self.next.other());
+            return Ok(());
         }
-        let slot_len = need.max(self.slot_len);
-        // Until it is done nobody knows which file stands there, and how long its slots are.
-        self.slot_len = 0;
-        self.create(dir, &stored, slot_len).await?;
-        (self.sequence, self.next, self.slot_len) = (sequence, Slot::B, slot_len);
-        self.settled = true;
+        // After an error it is unknown which file has the name, and how long its slots are.
+        self.abandon_file();
+        let file = dir.recreate(CONSUMERS_TEMPORARY, WRITE).await?;
+        file.set_len(2 * slot_len as u64).await?;
+        write(&file, Slot::A).await?;
+        file.sync().await?;
+        file.close().await?;
+        dir.rename(CONSUMERS_TEMPORARY, CONSUMERS_FILE).await?;
+        dir.or_leave(dir.sync().await, CONSUMERS_TEMPORARY).await?;
+        *self = Table { sequence, next: Slot::B, slot_len, needs_sync: false };
         Ok(())
     }
 
@@ -281,36 +243,4 @@ impl Table {
     pub(super) fn abandon_file(&mut self) {
         self.slot_len = 0;
     }
-
-    /// A file with slots of `slot_len` bytes takes the place of the one that is there.
-    async fn create<P: Platform>(
-        &self,
-        dir: &PartitionDir<P>,
-        stored: &OffsetTable,
-        slot_len: usize,
-    ) -> Result<(), IoError> {
-        let how = Open { write: true, dsync: true, short: true, ..Open::default() };
-        let file = dir.recreate(CONSUMERS_TEMPORARY, how).await?;
-        file.set_len(2 * slot_len as u64).await?;
-        write(&dir.shared, &file, &dir.path(CONSUMERS_TEMPORARY), stored, slot_len, 0).await?;
-        file.sync().await?;
-        file.close().await?;
-        dir.rename(CONSUMERS_TEMPORARY, CONSUMERS_FILE).await?;
-        dir.or_leave(dir.sync().await, CONSUMERS_TEMPORARY).await
-    }
-}
-
-async fn write<P: Platform>(
-    shared: &Shared<P>,
-    file: &<P::Disk as Disk>::File,
-    path: &Path,
-    stored: &OffsetTable,
-    slot_len: usize,
-    at: u64,
-) -> Result<(), IoError> {
-    let mut buf = shared.alloc_soon(slot_len, path).await?;
-    stored.encode(&mut buf.as_mut()[..slot_len]);
-    shared
-        .write_at((IoClass::Metadata, Transfer::SyncedWrite), file, buf.freeze(slot_len), at)
-        .await
 }

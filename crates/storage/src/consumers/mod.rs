@@ -42,10 +42,11 @@ pub(crate) struct Consumers {
     idle: Rc<Signal>,
 }
 
+#[derive(Default)]
 struct State {
-    offsets: BTreeMap<(u8, u32), (ConsumerKind, u64)>,
-    /// The file; `None` while a task has it.
-    table: Option<Table>,
+    offsets: BTreeMap<ConsumerKey, u64>,
+    /// The task that stores borrows it, through [`store::Storing`].
+    table: Table,
     /// Why stored offsets cannot be used: nobody knows them.
     unread: Option<Unread>,
     /// Where the log ended when it was opened: what is above was stored for messages that are gone.
@@ -68,21 +69,8 @@ impl Consumers {
     /// What was found at the opening of a log whose messages end at `end`, and whether it has to be
     /// stored before the log is used.
     pub(crate) fn new(found: Found, table: Table, end: u64) -> (Self, bool) {
-        let mut state = State {
-            offsets: BTreeMap::new(),
-            table: Some(table),
-            unread: None,
-            end,
-            groups: Groups::default(),
-            changed: 0,
-            stored: 0,
-            in_file: 0,
-            // Nobody knows.
-            lowest_stored: Some(0),
-            waiting: Vec::new(),
-            storing: false,
-            ended: false,
-        };
+        // The lowest durable offset is unknown so far.
+        let mut state = State { table, end, lowest_stored: Some(0), ..State::default() };
         let must = state.take_over(found) == Some(true);
         let state = RefCell::new(state);
         (Consumers { state, hurry: Rc::default(), idle: Rc::default() }, must)
@@ -94,19 +82,19 @@ impl Consumers {
         let state = self.state.borrow();
         match state.unread {
             Some(_) => Some(0),
-            None => state.offsets.values().map(|(_, offset)| *offset).min(),
+            None => state.offsets.values().copied().min(),
         }
     }
 
     /// The stored offsets, in the order of their file.
     pub(crate) fn entries(&self) -> Vec<OffsetEntry> {
-        self.state.borrow().entries()
+        let entry = |(ConsumerKey { kind, id }, offset)| OffsetEntry { kind, id, offset };
+        self.all().into_iter().map(entry).collect()
     }
 
     /// Every consumer and group with its stored offset.
     pub(crate) fn all(&self) -> Vec<(ConsumerKey, u64)> {
-        let entries = self.entries().into_iter();
-        entries.map(|OffsetEntry { kind, id, offset }| (ConsumerKey { kind, id }, offset)).collect()
+        self.state.borrow().offsets.iter().map(|(who, offset)| (*who, *offset)).collect()
     }
 
     pub(crate) fn group_ids(&self) -> Vec<u32> {
@@ -121,11 +109,7 @@ impl Consumers {
     }
 
     pub(crate) fn get(&self, who: ConsumerKey) -> Result<Option<u64>, Arc<IoError>> {
-        let state = self.state.borrow();
-        match &state.unread {
-            Some(unread) => Err(Arc::clone(&unread.why)),
-            None => Ok(state.offsets.get(&who.sort()).map(|(_, offset)| *offset)),
-        }
+        self.unread().map_or_else(|| Ok(self.state.borrow().offsets.get(&who).copied()), Err)
     }
 }
 
@@ -145,6 +129,11 @@ impl Groups {
 }
 
 impl State {
+    /// True if every change is durable.
+    fn is_stored(&self) -> bool {
+        self.changed == self.stored
+    }
+
     fn check(&self) -> Result<(), OffsetError> {
         if self.ended {
             return Err(OffsetError::Closed);
@@ -160,6 +149,7 @@ impl State {
     fn take_over(&mut self, found: Found) -> Option<bool> {
         // What a killed process has stored last may not be durable yet.
         let settled = !matches!(found, Found::Stored(_));
+        let again = !matches!(found, Found::Newer(_));
         let (entries, mut must) = match found {
             Found::Nothing => {
                 self.lowest_stored = None;
@@ -167,12 +157,8 @@ impl State {
             }
             Found::Stored(entries) => (entries, false),
             Found::Adopted(entries) => (entries, true),
-            Found::Unread(error) => {
-                self.unread = Some(Unread { why: Arc::new(error), again: true });
-                return None;
-            }
-            Found::Newer(error) => {
-                self.unread = Some(Unread { why: Arc::new(error), again: false });
+            Found::Unread(error) | Found::Newer(error) => {
+                self.unread = Some(Unread { why: Arc::new(error), again });
                 return None;
             }
         };
@@ -180,7 +166,7 @@ impl State {
         for OffsetEntry { kind, id, offset } in entries {
             // In an empty log there is nothing that could have been consumed.
             if let Some(last) = self.end.checked_sub(1) {
-                self.offsets.insert((kind.code(), id), (kind, offset.min(last)));
+                self.offsets.insert(ConsumerKey { kind, id }, offset.min(last));
             }
             must |= offset >= self.end;
         }
@@ -193,20 +179,10 @@ impl State {
     fn drop_groups(&mut self) -> bool {
         let Some(alive) = self.groups.alive.clone() else { return false };
         let before = self.offsets.len();
-        self.offsets
-            .retain(|(_, id), (kind, _)| *kind == ConsumerKind::Consumer || alive.contains(id));
+        self.offsets.retain(|who, _| who.kind == ConsumerKind::Consumer || alive.contains(&who.id));
         let is_changed = self.offsets.len() < before;
         self.changed += u64::from(is_changed);
         is_changed
-    }
-
-    fn entries(&self) -> Vec<OffsetEntry> {
-        let entry = |(key, (kind, offset)): (&(u8, u32), &(ConsumerKind, u64))| OffsetEntry {
-            kind: *kind,
-            id: key.1,
-            offset: *offset,
-        };
-        self.offsets.iter().map(entry).collect()
     }
 }
 
@@ -215,14 +191,14 @@ impl Consumers {
     pub(crate) fn offset(&self, who: ConsumerKey) -> Result<Option<u64>, OffsetError> {
         let state = self.state.borrow();
         state.check()?;
-        Ok(state.offsets.get(&who.sort()).map(|(_, offset)| *offset))
+        Ok(state.offsets.get(&who).copied())
     }
 
     /// Forgets what `who` has stored, and returns the number of the change.
     pub(crate) fn remove(&self, who: ConsumerKey) -> Result<u64, OffsetError> {
         let mut state = self.state.borrow_mut();
         state.check()?;
-        state.offsets.remove(&who.sort()).ok_or(OffsetError::NothingStored)?;
+        state.offsets.remove(&who).ok_or(OffsetError::NothingStored)?;
         state.changed += 1;
         Ok(state.changed)
     }

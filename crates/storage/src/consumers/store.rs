@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_format::ConsumerKind;
+use corelog_format::{ConsumerKind, OffsetTable};
 use corelog_io::{Clock, IoError, Platform};
 
-use super::{Consumers, OffsetError, Table};
+use super::{Consumers, OffsetError, State, Table};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
@@ -54,16 +54,15 @@ pub(crate) trait StoresOffsets: Owner {
         if offset >= end {
             return Err(OffsetError::OutOfRange { offset, last: end.checked_sub(1) });
         }
-        let (key, count) = (who.sort(), state.offsets.len());
-        if !state.offsets.contains_key(&key) {
+        if !state.offsets.contains_key(&who) {
             if who.kind == ConsumerKind::ConsumerGroup && state.groups.is_gone(who.id) {
                 return Err(OffsetError::GroupIsGone { id: who.id });
             }
-            if count >= max {
+            if state.offsets.len() >= max {
                 return Err(OffsetError::TooMany { max });
             }
         }
-        state.offsets.insert(key, (who.kind, offset));
+        state.offsets.insert(who, offset);
         state.changed += 1;
         Ok(state.changed)
     }
@@ -74,21 +73,12 @@ pub(crate) trait StoresOffsets: Owner {
         changed: Result<u64, OffsetError>,
         ack: Ack,
     ) -> impl Future<Output = Result<(), OffsetError>> + use<Self> {
-        let always_durable = self.has_durable_offsets();
-        let waits = match changed {
-            Err(error) => Err(error),
-            Ok(_) if ack == Ack::Appended && !always_durable || canary::is(Canary::EarlyOffset) => {
-                self.store_offsets_soon();
-                Ok(None)
-            }
-            Ok(change) => {
-                let (promise, done) = Promise::new();
-                self.consumers().state.borrow_mut().waiting.push((change, promise));
-                self.store_offsets_soon();
-                self.consumers().hurry.raise();
-                Ok(Some(done))
-            }
-        };
+        let is_durable = ack > Ack::Appended || self.has_durable_offsets();
+        let waits = changed.map(|change| {
+            self.store_offsets_soon();
+            (is_durable && !canary::is(Canary::EarlyOffset))
+                .then(|| self.consumers().stored(change))
+        });
         async move {
             match waits? {
                 None => Ok(()),
@@ -99,16 +89,13 @@ pub(crate) trait StoresOffsets: Owner {
 
     /// Sees that a task stores what has changed.
     fn store_offsets_soon(self: &Rc<Self>) {
-        {
-            let mut state = self.consumers().state.borrow_mut();
-            if state.storing || state.changed == state.stored || state.ended {
-                return;
-            }
-            state.storing = true;
+        let state = self.consumers().state.borrow();
+        if state.storing || state.is_stored() || state.ended {
+            return;
         }
-        let storing = Storing { inner: Rc::clone(self), table: None };
+        drop(state);
+        let mut storing = Storing::begin(self);
         self.spawn_guarded(async move {
-            let mut storing = storing;
             let inner = Rc::clone(&storing.inner);
             loop {
                 let hurry = inner.consumers().hurry.wait();
@@ -119,7 +106,7 @@ pub(crate) trait StoresOffsets: Owner {
                 // After a failure it is tried again in its time.
                 let _ = storing.store().await;
                 let state = inner.consumers().state.borrow();
-                if state.ended || state.changed == state.stored {
+                if state.ended || state.is_stored() {
                     break;
                 }
             }
@@ -128,26 +115,17 @@ pub(crate) trait StoresOffsets: Owner {
 
     /// Stores what an opening has found to need it.
     async fn store_offsets_now(self: &Rc<Self>) -> Result<(), IoError> {
-        self.consumers().state.borrow_mut().storing = true;
-        let mut storing = Storing { inner: Rc::clone(self), table: None };
-        storing.store().await
+        Storing::begin(self).store().await
     }
 
     /// Ends when what is in force now is durable, or cannot be made so now.
     async fn offsets_stored(self: &Rc<Self>) {
-        let done = {
-            let mut state = self.consumers().state.borrow_mut();
-            if state.check().is_err() || state.changed == state.stored {
-                return;
-            }
-            let (promise, done) = Promise::new();
-            let change = state.changed;
-            state.waiting.push((change, promise));
-            done
-        };
-        self.store_offsets_soon();
-        self.consumers().hurry.raise();
-        let _ = done.await;
+        let state = &self.consumers().state;
+        if state.borrow().check().is_ok() && !state.borrow().is_stored() {
+            let change = state.borrow().changed;
+            self.store_offsets_soon();
+            self.consumers().stored(change).await;
+        }
     }
 
     /// Replaces the file if it is damaged or missing, unless it is being written. True if it did.
@@ -156,13 +134,14 @@ pub(crate) trait StoresOffsets: Owner {
         let state = &self.consumers().state;
         let (stored, must_exist) = (state.borrow().stored, !state.borrow().offsets.is_empty());
         let disk = self.dir().shared.platform().disk();
-        let is_damaged = super::file::is_damaged(disk, &self.dir().place.dir, must_exist).await?;
+        let bytes = super::file::read_own(disk, &self.dir().place.dir, false).await?;
+        let is_damaged = bytes.map_or(must_exist, |bytes| !OffsetTable::is_sound(&bytes));
         {
             let mut state = state.borrow_mut();
             if !is_damaged || state.check().is_err() || state.changed != stored {
                 return Ok(false);
             }
-            state.table.iter_mut().for_each(Table::abandon_file);
+            state.table.abandon_file();
             state.changed += 1;
         }
         self.offsets_stored().await;
@@ -171,61 +150,62 @@ pub(crate) trait StoresOffsets: Owner {
 
     /// The partition closes: takes no more changes, and stores what is not stored.
     async fn close_offsets(self: &Rc<Self>) -> Result<(), IoError> {
-        self.consumers().state.borrow_mut().ended = true;
-        loop {
-            let idle = self.consumers().idle.wait();
-            if !self.consumers().state.borrow().storing {
-                break;
-            }
-            self.consumers().hurry.raise();
+        let Consumers { state, hurry, idle } = self.consumers();
+        state.borrow_mut().ended = true;
+        while state.borrow().storing {
+            let idle = idle.wait();
+            hurry.raise();
             idle.await;
         }
-        let is_stored = {
-            let state = self.consumers().state.borrow();
-            state.changed == state.stored || state.unread.is_some()
-        };
+        let is_stored = state.borrow().is_stored() || state.borrow().unread.is_some();
         if is_stored { Ok(()) } else { self.store_offsets_now().await }
     }
 }
 
 impl<O: Owner> StoresOffsets for O {}
 
+impl Consumers {
+    /// Requests an immediate store. The future ends when `change` is durable, or the attempt has failed.
+    fn stored(&self, change: u64) -> impl Future<Output = Option<Result<(), OffsetError>>> + use<> {
+        let (promise, done) = Promise::new();
+        self.state.borrow_mut().waiting.push((change, promise));
+        self.hurry.raise();
+        done
+    }
+}
+
 /// The one who stores. Dropped, by a panic too, it lets the next one, and whoever waits for it is
 /// not left waiting.
 pub(super) struct Storing<O: Owner> {
-    pub(super) inner: Rc<O>,
-    pub(super) table: Option<Table>,
+    inner: Rc<O>,
+    pub(super) table: Table,
 }
 
 impl<O: Owner> Storing<O> {
+    pub(super) fn begin(owner: &Rc<O>) -> Self {
+        let mut state = owner.consumers().state.borrow_mut();
+        state.storing = true;
+        Storing { inner: Rc::clone(owner), table: std::mem::take(&mut state.table) }
+    }
+
     /// Stores all offsets as they are now, durably, and answers who waited for it.
     pub(super) async fn store(&mut self) -> Result<(), IoError> {
-        let (change, in_file, entries) = {
-            let mut state = self.inner.consumers().state.borrow_mut();
-            self.table = state.table.take().or(self.table.take());
-            (state.changed, state.in_file, state.entries())
-        };
-        let table = self.table.as_mut().expect("one task stores at a time");
+        let (state, entries) = (&self.inner.consumers().state, self.inner.consumers().entries());
+        let State { changed: change, in_file, .. } = *state.borrow();
         let lowest = entries.iter().map(|entry| entry.offset).min();
         let result = match change == in_file {
-            true => table.settle(self.inner.dir()).await,
-            false => table.store(self.inner.dir(), entries).await,
+            true => self.table.settle(self.inner.dir()).await,
+            false => self.table.store(self.inner.dir(), entries).await,
         };
-        let answered: Vec<_> = {
-            let mut state = self.inner.consumers().state.borrow_mut();
-            match &result {
-                Ok(()) => {
-                    (state.stored, state.in_file, state.lowest_stored) = (change, change, lowest);
-                }
-                Err(_) => state.in_file = state.stored,
-            }
-            state.waiting.extract_if(.., |(waits_for, _)| *waits_for <= change).collect()
-        };
+        let mut state = state.borrow_mut();
+        if result.is_ok() {
+            (state.stored, state.lowest_stored) = (change, lowest);
+        }
+        state.in_file = state.stored;
+        let answered: Vec<_> = state.waiting.extract_if(.., |(it, _)| *it <= change).collect();
+        drop(state);
         for (_, promise) in answered {
-            promise.give(match &result {
-                Ok(()) => Ok(()),
-                Err(error) => Err(OffsetError::Io(error.duplicate())),
-            });
+            promise.give(result.as_ref().copied().map_err(|it| OffsetError::Io(it.duplicate())));
         }
         result
     }
@@ -233,19 +213,12 @@ impl<O: Owner> Storing<O> {
 
 impl<O: Owner> Drop for Storing<O> {
     fn drop(&mut self) {
-        let consumers = self.inner.consumers();
-        let waiting = {
-            let mut state = consumers.state.borrow_mut();
-            state.storing = false;
-            state.table = self.table.take().or(state.table.take());
-            // Somebody came while this one ended by a panic: better no answer than none ever.
-            if state.changed == state.stored {
-                Vec::new()
-            } else {
-                std::mem::take(&mut state.waiting)
-            }
-        };
-        drop(waiting);
-        consumers.idle.raise();
+        let mut state = self.inner.consumers().state.borrow_mut();
+        (state.storing, state.table) = (false, std::mem::take(&mut self.table));
+        // After a panic no task would respond to these requests, so they fail.
+        let abandoned = (!state.is_stored()).then(|| std::mem::take(&mut state.waiting));
+        drop(state);
+        drop(abandoned);
+        self.inner.consumers().idle.raise();
     }
 }

@@ -62,23 +62,17 @@ pub(crate) trait RereadsOffsets: Owner {
     }
 
     async fn read_offsets_again(self: &Rc<Self>) {
-        {
-            let mut state = self.consumers().state.borrow_mut();
-            if state.ended {
-                return;
-            }
-            state.storing = true;
+        let state = &self.consumers().state;
+        if state.borrow().ended {
+            return;
         }
         // A close waits for the end of it.
-        let mut storing = Storing { inner: Rc::clone(self), table: None };
+        let mut storing = Storing::begin(self);
         let place = &self.dir().place;
         let (found, table, damaged) =
             load(&self.dir().shared, &place.dir, place.incarnation, Listed::PERHAPS).await;
-        let must_store = {
-            let mut state = self.consumers().state.borrow_mut();
-            state.table = Some(table);
-            state.take_over(found)
-        };
+        storing.table = table;
+        let must_store = state.borrow_mut().take_over(found);
         let is_read = match must_store {
             None => false,
             Some(must_store) => !must_store || storing.store().await.is_ok(),
@@ -87,11 +81,8 @@ pub(crate) trait RereadsOffsets: Owner {
         if !is_read {
             return self.read_offsets_later();
         }
-        {
-            let mut state = self.consumers().state.borrow_mut();
-            state.unread = None;
-            state.drop_groups();
-        }
+        state.borrow_mut().unread = None;
+        state.borrow_mut().drop_groups();
         self.set_unread(false);
         self.store_offsets_soon();
         self.dir().shared.tell(&Notice::OffsetsRead { damaged });

@@ -15,7 +15,9 @@ use crate::resources::scheduler::{IoClass, Transfer};
 /// Name of the manifest in a partition's directory: slot A at byte 0, slot B at 4096.
 pub const MANIFEST_FILE: &str = "manifest";
 
-const WRITE: Open = Open { write: true, dsync: true, create_new: false, lock: false, short: true };
+/// How a file with two slots is opened to store one durably.
+pub(crate) const WRITE: Open =
+    Open { write: true, dsync: true, create_new: false, lock: false, short: true };
 
 /// The end of an empty segment that begins at `offset`, after a batch with `last_timestamp`.
 pub(crate) fn empty_at(offset: u64, last_timestamp: u64) -> Mark {
