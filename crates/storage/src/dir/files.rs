@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use corelog_io::{Buf, File, IoError, Open, Platform, align_down, align_up};
+use corelog_io::{BLOCK, Buf, File, IoError, Open, Platform, align_down, align_up};
 
 use super::PartitionDir;
 use crate::resources::FileOf;
@@ -74,6 +74,36 @@ pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<V
     let start = align_down(range.start);
     let blocks = file.read_at(start, (align_up(range.end) - start) as usize).await?;
     Ok(unaligned(blocks.as_ref(), range).to_vec())
+}
+
+/// Reads up to `len` bytes from the block at `from`. Unreadable blocks are listed by their position in the result,
+/// and filled with 0xff: zeros would look like a slot that was never written.
+pub(crate) async fn read_lossy<F: File>(
+    file: &F,
+    from: u64,
+    len: usize,
+) -> Result<(Vec<u8>, Vec<u64>), IoError> {
+    const STEP: usize = 4 << 20;
+    let (mut bytes, mut unreadable) = (Vec::with_capacity(len.next_multiple_of(BLOCK)), Vec::new());
+    // Below `careful_to` it reads single blocks, to find those that fail.
+    let (mut at, mut careful_to) = (0, 0);
+    while at < len && at == bytes.len() {
+        let step = if at < careful_to { BLOCK } else { STEP.min(len - at).next_multiple_of(BLOCK) };
+        match file.read_at(from + at as u64, step).await {
+            Ok(read) => bytes.extend_from_slice(read.as_ref()),
+            Err(error) if !error.is_unreadable() => return Err(error),
+            Err(_) if at >= careful_to => {
+                careful_to = at + step;
+                continue;
+            }
+            Err(_) => {
+                unreadable.push(at as u64);
+                bytes.resize(at + step, 0xff);
+            }
+        }
+        at += step;
+    }
+    Ok((bytes, unreadable))
 }
 
 /// The bytes of `range` within the `blocks` that were read for it.

@@ -5,9 +5,9 @@
 //! that differ in more than an advance are *unsettled*: what was read from them may not be durable.
 
 use corelog_format::{Manifest, ManifestError, Mark, SLOT_LEN, Slot, TieredManifest};
-use corelog_io::{Buf, File, IoError, Open, Platform};
+use corelog_io::{Buf, File, IoError, Open, Platform, found};
 
-use super::PartitionDir;
+use super::{PartitionDir, read_lossy};
 use crate::canary::{self, Canary};
 use crate::error::OpenError;
 use crate::resources::scheduler::{IoClass, Transfer};
@@ -25,7 +25,7 @@ pub(crate) fn empty_at(offset: u64, last_timestamp: u64) -> Mark {
 }
 
 /// What a manifest records.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Bounds {
     /// The first retained offset.
     pub(crate) start: u64,
@@ -74,7 +74,7 @@ impl Bounds {
 }
 
 /// The state of the manifest file. Storing it requires exclusive access to this.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Marker {
     bounds: Bounds,
     sequence: u64,
@@ -91,15 +91,7 @@ pub(crate) struct Marker {
 impl Marker {
     /// For a manifest that is yet to be stored.
     pub(crate) fn new(bounds: Bounds) -> Marker {
-        Marker {
-            bounds,
-            sequence: 0,
-            next: Slot::A,
-            is_settled: true,
-            is_older_behind: false,
-            is_advance_flushed: false,
-            needs_rollback: false,
-        }
+        Marker { bounds, is_settled: true, ..Marker::default() }
     }
 
     pub(crate) fn bounds(&self) -> Bounds {
@@ -124,13 +116,12 @@ impl<P: Platform> PartitionDir<P> {
     /// Reads the manifest. A newer version or another incarnation is an error; damage is not.
     pub(crate) async fn load_manifest(&self) -> Result<Found, OpenError> {
         let path = self.path(MANIFEST_FILE);
-        let file = match self.shared.open(&path, Open { short: true, ..Open::default() }).await {
-            Err(error) if error.is_not_found() => return Ok(Found::None),
-            opened => opened?,
-        };
-        let [a, b] = read_slots(&file).await?;
+        let opened = self.shared.open(&path, Open { short: true, ..Open::default() }).await;
+        let Some(file) = found(opened)? else { return Ok(Found::None) };
+        let (slots, _) = read_lossy(&file, 0, 2 * SLOT_LEN).await?;
+        let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
         file.close().await?;
-        let (newer, slot) = match TieredManifest::pick(&a, &b) {
+        let (newer, slot) = match TieredManifest::pick(a, b) {
             Ok(Some(picked)) => picked,
             Ok(None) => return Ok(Found::None),
             Err(ManifestError::BothDamaged { .. }) => return Ok(Found::Damaged),
@@ -145,7 +136,7 @@ impl<P: Platform> PartitionDir<P> {
             });
         }
         let (bounds, older) =
-            (Bounds::of(newer), TieredManifest::pick(if slot == Slot::A { &b } else { &a }, &[]));
+            (Bounds::of(newer), TieredManifest::pick(if slot == Slot::A { b } else { a }, &[]));
         let older = older.ok().flatten().map(|(older, _)| Bounds::of(older));
         Ok(Found::Some(Marker {
             bounds,
@@ -153,8 +144,7 @@ impl<P: Platform> PartitionDir<P> {
             next: slot.other(),
             is_settled: older.is_some_and(|older| bounds.follows(older)),
             is_older_behind: older != Some(bounds),
-            is_advance_flushed: false,
-            needs_rollback: false,
+            ..Marker::default()
         }))
     }
 
@@ -277,36 +267,8 @@ impl<P: Platform> PartitionDir<P> {
         };
         let mut buf = shared.alloc_soon(SLOT_LEN, &path).await?;
         buf.as_mut().copy_from_slice(&TieredManifest { local, log_start }.encode());
-        let at = if slot == Slot::A { 0 } else { SLOT_LEN as u64 };
-        shared
-            .write_at(
-                (IoClass::Metadata, Transfer::write(how.dsync)),
-                &file,
-                buf.freeze(SLOT_LEN),
-                at,
-            )
-            .await?;
+        let kind = (IoClass::Metadata, Transfer::write(how.dsync));
+        shared.write_at(kind, &file, buf.freeze(SLOT_LEN), slot.position()).await?;
         file.close().await
     }
-}
-
-/// The bytes of both slots. An unreadable slot is returned as a damaged one.
-async fn read_slots<F: File>(file: &F) -> Result<[Vec<u8>; 2], IoError> {
-    match file.read_at(0, 2 * SLOT_LEN).await {
-        Ok(bytes) => {
-            let (a, b) = bytes.as_ref().split_at(bytes.as_ref().len().min(SLOT_LEN));
-            return Ok([a.to_vec(), b.to_vec()]);
-        }
-        Err(error) if !error.is_unreadable() => return Err(error),
-        Err(_) => {}
-    }
-    let mut slots = [Vec::new(), Vec::new()];
-    for (at, slot) in [0, SLOT_LEN as u64].into_iter().zip(&mut slots) {
-        *slot = match file.read_at(at, SLOT_LEN).await {
-            Ok(bytes) => bytes.as_ref().to_vec(),
-            Err(error) if error.is_unreadable() => vec![0xff; SLOT_LEN],
-            Err(error) => return Err(error),
-        };
-    }
-    Ok(slots)
 }

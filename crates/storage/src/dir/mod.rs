@@ -11,7 +11,7 @@ mod reader;
 mod segment;
 pub(crate) mod swap;
 
-pub(crate) use files::{Content, read_range, unaligned};
+pub(crate) use files::{Content, read_lossy, read_range, unaligned};
 pub(crate) use reader::DirReader;
 pub(crate) use segment::Create;
 
@@ -20,7 +20,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use corelog_io::{Disk, File, IoError, IoOp, Open, Platform};
+use corelog_io::{Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::canary::{self, Canary};
 use crate::config::Place;
@@ -104,22 +104,21 @@ impl<P: Platform> PartitionDir<P> {
     /// Creates an empty file, unless the name exists.
     pub(crate) async fn touch(&self, name: &str) -> Result<(), IoError> {
         self.check()?;
-        self.create_empty(name).await
+        self.create_empty(name).await.map(drop)
     }
 
     /// Creates an empty file, durably. One from an earlier attempt is replaced, because its sync may have failed.
     /// The replacement is atomic, because that attempt may also have succeeded and acted on its record.
     pub(crate) async fn record(&self, name: &str) -> Result<(), IoError> {
         self.check()?;
-        let how = Open { create_new: true, short: true, ..Open::default() };
-        match self.shared.open(&self.path(name), how).await {
-            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => {
-                let temporary = format!("{name}{RECORD_SUFFIX}");
-                self.recreate(&temporary, how).await?.close().await?;
-                self.rename(&temporary, name).await?;
-                return self.sync().await;
-            }
-            created => created?.close().await?,
+        if !self.create_empty(name).await? {
+            let temporary = format!("{name}{RECORD_SUFFIX}");
+            self.recreate(&temporary, Open { short: true, ..Open::default() })
+                .await?
+                .close()
+                .await?;
+            self.rename(&temporary, name).await?;
+            return self.sync().await;
         }
         let synced = self.sync().await;
         if synced.is_err() {
@@ -141,11 +140,12 @@ impl<P: Platform> PartitionDir<P> {
         synced
     }
 
-    async fn create_empty(&self, name: &str) -> Result<(), IoError> {
+    /// False if the name exists.
+    async fn create_empty(&self, name: &str) -> Result<bool, IoError> {
         let how = Open { create_new: true, short: true, ..Open::default() };
         match self.shared.open(&self.path(name), how).await {
-            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => Ok(()),
-            created => created?.close().await,
+            Err(error) if error.source.kind() == ErrorKind::AlreadyExists => Ok(false),
+            created => created?.close().await.map(|()| true),
         }
     }
 
@@ -157,10 +157,7 @@ impl<P: Platform> PartitionDir<P> {
     /// Removes a file, if it exists.
     pub(crate) async fn remove(&self, name: &str) -> Result<(), IoError> {
         self.check()?;
-        match self.disk().remove(&self.path(name)).await {
-            Err(error) if error.is_not_found() => Ok(()),
-            removed => removed,
-        }
+        found(self.disk().remove(&self.path(name)).await).map(drop)
     }
 
     /// Tries to remove a file whose creation was not completed, even after a failed sync.

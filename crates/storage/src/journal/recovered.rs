@@ -1,7 +1,6 @@
 //! Reads the journal of an earlier run and sorts its batches by partition.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -9,15 +8,14 @@ use bytes::Bytes;
 use corelog_format::{
     JOURNAL_RING_AT, JournalHead, JournalScan, SLOT_LEN, SlotError, scan_journal,
 };
-use corelog_io::{BLOCK, Buf, File, IoError, IoOp, Open, Platform, align_down, align_up};
+use corelog_io::{Buf, File, IoError, IoOp, Open, Platform, align_down, align_up};
 
 use super::backlog::Entry;
 use super::salvage::salvage;
+use crate::dir::read_lossy;
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
 
-/// Bytes read at once.
-const READ_BYTES: usize = 4 << 20;
 /// Bytes written again at once.
 const REWRITE_BYTES: usize = 1 << 20;
 
@@ -79,7 +77,7 @@ impl Recovered {
     }
 
     fn lost(path: &Path, why: String) -> Option<Arc<IoError>> {
-        Some(Arc::new(IoError::new(IoOp::Read, path, io::Error::other(why))))
+        Some(Arc::new(IoError::other(IoOp::Read, path, why)))
     }
 }
 
@@ -104,7 +102,9 @@ async fn read_open<P: Platform>(
     path: &Path,
 ) -> Result<Option<Recovered>, OpenError> {
     let len = file.len().await?;
-    let (slots, _) = read_range(file, 0, JOURNAL_RING_AT.min(len)).await?;
+    let head_len = JOURNAL_RING_AT.min(len) as usize;
+    let (mut slots, _) = read_lossy(file, 0, head_len).await?;
+    slots.resize(head_len, 0xff);
     let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
     let head = match JournalHead::pick(a, b) {
         Ok(None) => return Ok(None),
@@ -122,7 +122,8 @@ async fn read_open<P: Platform>(
         return Ok(Some(recovered));
     }
     let size = head.size.min(len.saturating_sub(JOURNAL_RING_AT));
-    let (ring, unreadable) = read_range(file, JOURNAL_RING_AT, size).await?;
+    let (mut ring, unreadable) = read_lossy(file, JOURNAL_RING_AT, size as usize).await?;
+    ring.resize(size as usize, 0xff);
     let scan = scan_journal(&head, &ring, &unreadable);
     if let Some((first, last)) = scan.lost.first().zip(scan.lost.last()) {
         let at = JOURNAL_RING_AT + first.start % head.size;
@@ -178,8 +179,8 @@ async fn secure<P: Platform>(
         let len = (align_down(ring.len() as u64) as usize).saturating_sub(at).min(REWRITE_BYTES);
         let len = len.min(align_up(scan.end - position) as usize);
         if len == 0 {
-            let why = io::Error::other("the journal is shorter than its head says");
-            return Err(IoError::new(IoOp::Write, path, why));
+            let why = "the journal is shorter than its head says";
+            return Err(IoError::other(IoOp::Write, path, why));
         }
         let mut buf = shared.alloc_up_to(len, path).await?;
         let len = len.min(buf.as_ref().len());
@@ -188,33 +189,4 @@ async fn secure<P: Platform>(
         position += len as u64;
     }
     file.sync().await
-}
-
-/// `len` bytes from `from` on, and the blocks among them that the device did not return.
-async fn read_range<F: File>(
-    file: &F,
-    from: u64,
-    len: u64,
-) -> Result<(Vec<u8>, Vec<u64>), IoError> {
-    let len = len as usize;
-    let (mut bytes, mut unreadable) = (Vec::with_capacity(len), Vec::new());
-    // Up to here it reads single blocks, to find those that fail.
-    let mut careful_below = 0;
-    while bytes.len() < len {
-        let (at, left) = (bytes.len(), len - bytes.len());
-        let step = if at < careful_below { BLOCK } else { READ_BYTES };
-        let step = step.min(left.next_multiple_of(BLOCK));
-        match file.read_at(from + at as u64, step).await {
-            Ok(read) => bytes.extend_from_slice(read.as_ref()),
-            Err(error) if !error.is_unreadable() => return Err(error),
-            Err(_) if at >= careful_below => {
-                careful_below = at + step;
-                continue;
-            }
-            Err(_) => unreadable.push(at as u64),
-        }
-        // Not zeros, which would pass for a head that was never written.
-        bytes.resize(at + step.min(left), 0xff);
-    }
-    Ok((bytes, unreadable))
 }

@@ -3,11 +3,12 @@
 use std::rc::Rc;
 
 use corelog_format::IndexEntry;
-use corelog_io::{File, IoError, Open, Platform, align_down, align_up};
+use corelog_io::{IoError, IoOp, Open, Platform};
 
 use super::LogView;
 use super::hints::Hint;
 use super::plan::{self, Reach, Want};
+use crate::dir::read_range;
 use crate::error::PollError;
 use crate::resources::scheduler::IoClass;
 use crate::resources::window::{Cut, Window};
@@ -183,17 +184,14 @@ impl<P: Platform> Source<P> {
             }
             self.view.life.forget(self.segment, &window);
             // Whoever shares the read leaves the error to the one who asked for it.
-            let error = is_ours.then(|| window.take_error()).flatten();
-            // A sector ahead may be the one that cannot be read: only the batch itself counts.
-            let is_ahead = error.as_ref().is_some_and(IoError::is_unreadable) && !least;
-            least |= is_ours;
-            if is_ours && !is_ahead {
-                let broken = || {
-                    let path = self.view.log_path(self.segment);
-                    let text = std::io::Error::other("the read was cancelled");
-                    IoError::new(corelog_io::IoOp::Read, path, text)
-                };
-                return Err(error.unwrap_or_else(broken));
+            if is_ours {
+                let path = self.view.log_path(self.segment);
+                let cancelled = || IoError::other(IoOp::Read, path, "the read was cancelled");
+                let error = window.take_error().unwrap_or_else(cancelled);
+                // The unreadable sector may be after the batch, so the batch is tried alone.
+                if !error.is_unreadable() || std::mem::replace(&mut least, true) {
+                    return Err(error);
+                }
             }
         }
     }
@@ -206,11 +204,8 @@ impl<P: Platform> Source<P> {
 
     /// Up to `len` bytes of the file from `position` on, for nobody else.
     pub(super) async fn bytes(&self, position: u64, len: u64) -> Result<Vec<u8>, IoError> {
-        let start = align_down(position);
         let file = self.view.shared.scheduled(IoClass::Poll, Rc::clone(&self.file));
-        let bytes = file.read_at(start, (align_up(position + len) - start) as usize).await?;
-        let bytes = bytes.as_ref().get((position - start) as usize..).unwrap_or_default();
-        Ok(bytes[..bytes.len().min(len as usize)].to_vec())
+        read_range(&file, position..position + len).await
     }
 
     fn reach(&self, want: &Want) -> Reach {
