@@ -10,7 +10,6 @@ use corelog_io::{Clock, IoError, Platform, Spawn};
 use super::file::Files;
 use super::state::{State, Step, TICK};
 use super::{Core, JournalNotice, Member};
-use crate::resources::FileOf;
 
 impl<P: Platform> Core<P> {
     pub(super) fn now_us(&self) -> u64 {
@@ -38,7 +37,7 @@ impl<P: Platform> Core<P> {
                 self.io(
                     async move |core, files| {
                         let began_us = core.now_us();
-                        files.write(&core.shared, &group).await?;
+                        files.write(&group).await?;
                         core.state.borrow_mut().unwritten_max =
                             Some(core.shared.buffer_bytes() as u64);
                         if is_durable {
@@ -51,7 +50,7 @@ impl<P: Platform> Core<P> {
                 );
             }
             Step::Zero(bytes) => self.io(
-                async move |core, files| files.write_zeros(&core.shared, bytes).await,
+                async move |_, files| files.write_zeros(bytes).await,
                 |core, _| core.state.borrow_mut().wrote_zeros(),
             ),
             Step::Sync(position) => self.io(
@@ -59,7 +58,7 @@ impl<P: Platform> Core<P> {
                 move |core, is_ok| core.state.borrow_mut().synced(is_ok.then_some(position)),
             ),
             Step::StoreHead(head) => self.io(
-                async move |core, files| files.store_head(&core.shared, head).await,
+                async move |_, files| files.store_head(head).await,
                 move |core, is_ok| {
                     if core.state.borrow_mut().stored(is_ok.then_some(head)) {
                         (core.observer)(&JournalNotice::Resumed);
@@ -86,7 +85,7 @@ impl<P: Platform> Core<P> {
     /// Runs `work`, then tells `ended` whether it succeeded. A failure is the journal's fault.
     fn io(
         self: &Rc<Self>,
-        work: impl AsyncFnOnce(&Self, &Files<FileOf<P>>) -> Result<(), IoError> + 'static,
+        work: impl AsyncFnOnce(&Self, &Files<P>) -> Result<(), IoError> + 'static,
         ended: impl FnOnce(&Self, bool) + 'static,
     ) {
         let core = Rc::clone(self);

@@ -11,20 +11,21 @@ use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, align_up};
 use super::JournalConfig;
 use super::ring::Group;
 use crate::resources::scheduler::{IoClass, Transfer};
-use crate::resources::{BytesOf, Shared};
+use crate::resources::{FileOf, Shared};
 
 /// Two handles of one file.
-pub(super) struct Files<F> {
+pub(super) struct Files<P: Platform> {
+    shared: Shared<P>,
     path: PathBuf,
     /// Locked. Not O_DSYNC, which would make `written` wait for a flush.
-    ring: F,
+    ring: FileOf<P>,
     /// O_DSYNC: for the head, and for a group that is to be durable when all before it are.
-    synced: F,
+    synced: FileOf<P>,
     sequence: Cell<u64>,
 }
 
-impl<F: File> Files<F> {
-    pub(super) async fn create<P: Platform<Disk: Disk<File = F, Bytes = F::Bytes>>>(
+impl<P: Platform> Files<P> {
+    pub(super) async fn create(
         shared: &Shared<P>,
         config: &JournalConfig,
     ) -> Result<(Self, JournalHead), IoError> {
@@ -42,9 +43,9 @@ impl<F: File> Files<F> {
         ring.allocate(JOURNAL_RING_AT + size).await?;
         ring.sync().await?;
         let how = Open { write: true, dsync: true, ..Open::default() };
-        let files =
-            Files { synced: shared.open(&path, how).await?, ring, path, sequence: Cell::new(0) };
-        files.store_head(shared, head).await?;
+        let synced = shared.open(&path, how).await?;
+        let files = Files { shared: shared.clone(), path, ring, synced, sequence: Cell::new(0) };
+        files.store_head(head).await?;
         if let Some(dir) = files.path.parent() {
             shared.platform().disk().sync_dir(dir).await?;
         }
@@ -52,77 +53,49 @@ impl<F: File> Files<F> {
     }
 
     /// Stores `head` in both slots: a damaged slot must not bring back a start that is overwritten.
-    pub(super) async fn store_head<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
-        &self,
-        shared: &Shared<P>,
-        head: JournalHead,
-    ) -> Result<(), IoError> {
+    pub(super) async fn store_head(&self, head: JournalHead) -> Result<(), IoError> {
         // After a failure the same slot is next: the other may be the only valid one.
         for _ in 0..2 {
             let sequence = self.sequence.get() + 1;
             let slot = if sequence.is_multiple_of(2) { Slot::B } else { Slot::A };
             let bytes = JournalHead { sequence, ..head }.encode();
-            let bytes = self.filled(shared, SLOT_LEN, |into| into.copy_from_slice(&bytes)).await;
-            let kind = (IoClass::Journal, Transfer::SyncedWrite);
-            shared.write_at(kind, &self.synced, bytes, slot.position()).await?;
+            let range = slot.position()..slot.position() + SLOT_LEN as u64;
+            self.write_pieces(true, range, |_, into| into.copy_from_slice(&bytes)).await?;
             self.sequence.set(sequence);
         }
         Ok(())
     }
 
-    pub(super) async fn write<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
-        &self,
-        shared: &Shared<P>,
-        group: &Group,
-    ) -> Result<(), IoError> {
+    pub(super) async fn write(&self, group: &Group) -> Result<(), IoError> {
         let range = group.at..group.at + align_up(group.len);
-        self.write_pieces(shared, group.is_durable, range, |done, into| group.copy(done, into))
-            .await
+        self.write_pieces(group.is_durable, range, |done, into| group.copy(done, into)).await
     }
 
-    pub(super) async fn write_zeros<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
-        &self,
-        shared: &Shared<P>,
-        range: Range<u64>,
-    ) -> Result<(), IoError> {
-        self.write_pieces(shared, true, range, |_, into| into.fill(0)).await
+    pub(super) async fn write_zeros(&self, range: Range<u64>) -> Result<(), IoError> {
+        self.write_pieces(true, range, |_, into| into.fill(0)).await
     }
 
     /// Writes `range`, in pieces if buffers are scarce. `fill` is told how many bytes are done.
-    async fn write_pieces<P: Platform<Disk: Disk<Bytes = F::Bytes>>>(
+    async fn write_pieces(
         &self,
-        shared: &Shared<P>,
         is_synced: bool,
         range: Range<u64>,
         fill: impl Fn(usize, &mut [u8]),
     ) -> Result<(), IoError> {
         let file = if is_synced { &self.synced } else { &self.ring };
+        let kind = (IoClass::Journal, Transfer::write(is_synced));
         let (mut done, len) = (0, (range.end - range.start) as usize);
         while done < len {
-            let bytes = self.filled(shared, len - done, |into| fill(done, into)).await;
-            let at = range.start + done as u64;
-            done += bytes.as_ref().len();
-            shared
-                .write_at((IoClass::Journal, Transfer::write(is_synced)), file, bytes, at)
-                .await?;
+            // Like an append, it waits for a buffer without a timeout.
+            let Ok(mut buf) = self.shared.alloc_up_to(len - done, &self.path).await else {
+                continue;
+            };
+            let piece = (len - done).min(buf.as_ref().len());
+            fill(done, &mut buf.as_mut()[..piece]);
+            self.shared.write_at(kind, file, buf.freeze(piece), range.start + done as u64).await?;
+            done += piece;
         }
         Ok(())
-    }
-
-    /// Up to `len` bytes from `fill`. Waits for a buffer as long as it takes, as an append does.
-    async fn filled<P: Platform>(
-        &self,
-        shared: &Shared<P>,
-        len: usize,
-        fill: impl FnOnce(&mut [u8]),
-    ) -> BytesOf<P> {
-        loop {
-            if let Ok(mut buf) = shared.alloc_up_to(len, &self.path).await {
-                let len = len.min(buf.as_ref().len());
-                fill(&mut buf.as_mut()[..len]);
-                return buf.freeze(len);
-            }
-        }
     }
 
     pub(super) async fn sync(&self) -> Result<(), IoError> {
@@ -130,8 +103,7 @@ impl<F: File> Files<F> {
     }
 
     pub(super) fn panicked(&self) -> IoError {
-        let why = io::Error::other("a task of the journal panicked: please report it");
-        IoError::new(IoOp::Write, &self.path, why)
+        IoError::other(IoOp::Write, &self.path, "a task of the journal panicked: please report it")
     }
 
     pub(super) async fn close(self) -> Result<(), IoError> {

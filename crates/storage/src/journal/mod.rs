@@ -58,7 +58,7 @@ use self::ring::{Receipt, Ring};
 use self::state::State;
 use crate::batch::Ack;
 use crate::error::OpenError;
-use crate::resources::{FileOf, Shared};
+use crate::resources::Shared;
 use crate::signal::Signal;
 
 /// What a new journal is like.
@@ -179,7 +179,7 @@ impl<P: Platform> Clone for Journal<P> {
 struct Core<P: Platform> {
     shared: Shared<P>,
     state: RefCell<State>,
-    files: RefCell<Option<Rc<Files<FileOf<P>>>>>,
+    files: RefCell<Option<Rc<Files<P>>>>,
     /// `None` unless batches are routed by cost.
     costs: RefCell<Option<Costs>>,
     on_need: Cell<Option<Box<dyn FnOnce()>>>,
@@ -268,7 +268,7 @@ impl<P: Platform> Journal<P> {
         let head = core.state.borrow_mut().end();
         let Some(files) = core.files.take() else { return Ok(()) };
         if let Some(head) = head {
-            files.store_head(&core.shared, head).await?;
+            files.store_head(head).await?;
         }
         match Rc::into_inner(files) {
             Some(files) => files.close().await,
