@@ -22,7 +22,6 @@ pub use report::{OpenDamage, OpenReport};
 pub(crate) use survey::Records;
 pub(crate) use survey::bucket::published;
 
-use std::io;
 use std::rc::Rc;
 
 use corelog_format::{JournalTear, Mark};
@@ -30,10 +29,11 @@ use corelog_io::{Clock, File, IoError, IoOp, Platform};
 
 use self::execute::Executor;
 use self::plan::change::Change;
-use self::plan::{Context, Outcome, Space};
+use self::plan::{Context, Space};
 use self::step::Step;
 use self::survey::Survey;
 use self::survey::walk::{self, Walked};
+use self::table::Verdict;
 use crate::config::{LogConfig, Place};
 use crate::dir::manifest::{MANIFEST_FILE, Marker};
 use crate::dir::{DirReader, PartitionDir};
@@ -103,32 +103,12 @@ pub(crate) async fn open<P: Platform>(
         }
         let mut executor = Executor::new(&dir, config, marker, &mut report);
         match round(&mut context, survey, &mut executor).await {
-            Ok(Some((outcome, walked, records))) => {
-                let Executor { marker, active, failure, .. } = executor;
-                let Outcome { segments, bounds, unsynced_from, is_continued, .. } = outcome;
-                let (fault, file) =
-                    (fault.or(failure).or(dir.check().err()), active.map(|(_, file)| file));
-                assert!(
-                    fault.is_some() || (file.is_some() && unsynced_from.is_none()),
-                    "a writable log is open and durable"
-                );
-                (report.read_only, report.unsynced) = (fault.is_some(), unsynced_from.is_some());
-                let (index, last_block) = walked
-                    .filter(|_| is_continued)
-                    .map(|it| (it.index, it.last_block))
-                    .unwrap_or_default();
-                let marker = marker.unwrap_or(Marker::new(bounds));
-                let opened = Opened {
-                    segments,
-                    end: bounds.mark,
-                    index,
-                    file,
-                    last_block,
-                    marker,
-                    records,
-                    fault,
-                    unsynced_from,
-                };
+            Ok(Some(mut opened)) => {
+                opened.fault = fault.or(opened.fault);
+                (report.read_only, report.unsynced) =
+                    (opened.fault.is_some(), opened.unsynced_from.is_some());
+                let is_writable = opened.file.is_some() && !report.unsynced;
+                assert!(report.read_only || is_writable, "a writable log is open and durable");
                 return Ok((opened, report));
             }
             Ok(None) => {}
@@ -147,7 +127,7 @@ async fn round<P: Platform>(
     context: &mut Context<'_>,
     mut survey: Survey,
     executor: &mut Executor<'_, P>,
-) -> Result<Option<(Outcome, Option<Walked>, Records)>, OpenError> {
+) -> Result<Option<Opened<P>>, OpenError> {
     let (shared, dir) = (&executor.dir.shared, &DirReader::new(executor.dir));
     context.progress.is_creating = survey.is_new;
     if !context.is_replica && survey.lacks_end(context.place) {
@@ -158,21 +138,23 @@ async fn round<P: Platform>(
     }
     let steps = plan::directory::prepare(context, &mut survey, executor.report);
     executor.run(steps).await?;
-    let mut walked = None;
-    if !survey.is_new {
-        let (found, file) = walk::walk(dir, context, &survey).await?;
-        executor.active = file.map(|file| (found.end.segment, file));
-        executor.report.bytes_read += found.bytes_read;
-        if let Some(steps) = plan::end::restore(context, &found) {
+    let mut continued = Walked::default();
+    let (steps, outcome) = if survey.is_new {
+        plan::end::create(&survey, executor.report)
+    } else {
+        let (walked, file) = walk::walk(dir, context, &survey).await?;
+        executor.active = file.map(|file| (walked.end.segment, file));
+        executor.report.bytes_read += walked.bytes_read;
+        if let Some(steps) = plan::end::restore(context, &walked) {
             executor.run(steps).await?;
-            context.progress.restored = Some(found.end.next_offset);
+            context.progress.restored = Some(walked.end.next_offset);
             return Ok(None);
         }
-        walked = Some(found);
-    }
-    let (steps, outcome) = match &walked {
-        Some(walked) => plan::end::recover(context, &survey, walked, executor.report)?,
-        None => plan::end::create(&survey, executor.report),
+        let planned = plan::end::recover(context, &survey, &walked, executor.report)?;
+        if walked.row().verdict != Verdict::NewSegment {
+            continued = walked;
+        }
+        planned
     };
     executor.run(steps).await?;
     executor.report.cut_bytes += outcome.cut_bytes;
@@ -182,7 +164,17 @@ async fn round<P: Platform>(
     {
         return executor.run(steps).await.map(|()| None);
     }
-    Ok(Some((outcome, walked, survey.records)))
+    Ok(Some(Opened {
+        segments: outcome.segments,
+        end: outcome.bounds.mark,
+        index: continued.index,
+        file: executor.active.take().map(|(_, file)| file),
+        last_block: continued.last_block,
+        marker: executor.marker.take().unwrap_or(Marker::new(outcome.bounds)),
+        records: survey.records,
+        fault: executor.failure.take().or(executor.dir.check().err()),
+        unsynced_from: outcome.unsynced_from,
+    }))
 }
 
 /// Applies `change` to the files of a closed partition, durably.
@@ -192,13 +184,8 @@ pub(crate) async fn change<P: Platform>(
     change: Change,
 ) -> Result<(), OpenError> {
     let (survey, marker) = Survey::take(&DirReader::new(dir)).await?;
-    let lost = || {
-        IoError::new(
-            IoOp::Read,
-            dir.path(MANIFEST_FILE),
-            io::Error::other("the manifest became unreadable"),
-        )
-    };
+    let lost =
+        || IoError::other(IoOp::Read, dir.path(MANIFEST_FILE), "the manifest became unreadable");
     let steps = change.plan(&survey, survey.bounds.ok_or_else(lost)?, dir.shared.tier().is_some());
     Executor::new(dir, config, marker, &mut OpenReport::default()).run(steps).await
 }

@@ -4,7 +4,6 @@
 //! writes. Each batch is verified again and written to the same position, and the other bytes of its blocks are
 //! preserved, so an interruption changes nothing but the number of trailing zeros.
 
-use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
@@ -134,11 +133,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     }
 
     fn unstable(&self, at: u64) -> IoError {
-        IoError::new(
-            IoOp::Read,
-            &self.path,
-            io::Error::other("two reads returned different bytes; open again"),
-        )
-        .at(at)
+        let why = "two reads returned different bytes; open again";
+        IoError::other(IoOp::Read, &self.path, why).at(at)
     }
 }

@@ -34,16 +34,7 @@ pub(in crate::recover) fn create(survey: &Survey, report: &mut OpenReport) -> (V
         Step::CreateSegment(0),
         Step::Commit(bounds),
     ];
-    (
-        steps,
-        Outcome {
-            segments: vec![0],
-            bounds,
-            is_continued: false,
-            unsynced_from: None,
-            cut_bytes: 0,
-        },
-    )
+    (steps, Outcome { segments: vec![0], bounds, ..Outcome::default() })
 }
 
 /// Restores damaged batches from the journal, if that saves later ones. The log must then be walked again.
@@ -301,13 +292,7 @@ impl Planner<'_> {
         let adopted =
             Bounds { start, local_start: segments[0], adopted_end: mark.next_offset, mark };
         let bounds = Bounds { mark, ..self.survey.bounds.unwrap_or(adopted) };
-        Outcome {
-            segments,
-            bounds,
-            is_continued: self.verdict != Verdict::NewSegment,
-            unsynced_from: None,
-            cut_bytes: 0,
-        }
+        Outcome { segments, bounds, ..Outcome::default() }
     }
 }
 

@@ -64,13 +64,12 @@ impl Context<'_> {
 }
 
 /// The log after a plan's steps.
+#[derive(Default)]
 pub(super) struct Outcome {
     /// First offsets, ascending. Without space, the last may have no file.
     pub(super) segments: Vec<u64>,
     /// Their mark is the log's end.
     pub(super) bounds: Bounds,
-    /// The log continues where the walk stopped.
-    pub(super) is_continued: bool,
     pub(super) unsynced_from: Option<Mark>,
     pub(super) cut_bytes: u64,
 }

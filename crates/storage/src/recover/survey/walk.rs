@@ -20,7 +20,7 @@ use crate::recover::plan::Context;
 use crate::recover::table::{Behind, Facts, Position, Proof, Row, Stop, Verdict, decide};
 use crate::resources::FileOf;
 use crate::segment::index::SparseIndex;
-use crate::segment::scanner::{Damage, ReadFault, Walker};
+use crate::segment::scanner::{Damage, ReadFault, Walker, expect_at};
 
 /// Bytes read at once.
 const READ_BYTES: usize = 1 << 20;
@@ -264,11 +264,10 @@ impl Walked {
                 last_timestamp: 0,
             });
             let expect = Expect {
-                partition_id: Some(dir.place.partition_id.into()),
-                next_offset: Some(from.next_offset),
                 after_timestamp: (from.last_timestamp > 0).then_some(from.last_timestamp),
                 // Adopted batches may be below the mark. `batches` checks those above it.
                 time_may_go_back: survey.bounds.is_none() || from.last_timestamp == 0,
+                ..expect_at(dir.place.partition_id, from.next_offset)
             };
             let mut walker = Walker::new(
                 Rc::clone(file),
