@@ -25,7 +25,7 @@ use super::{lost_catalog, owner_file};
 use crate::catalog::{CatalogCopy, CatalogError, Entry, Model, Side, now_us};
 use crate::data_dir::lock::{DirLock, LockError};
 use crate::data_dir::{DataDir, durable, list};
-use crate::lifecycle::copy::{failed, write};
+use crate::lifecycle::copy::failed;
 use crate::lifecycle::error::OpenError;
 use crate::topic::STREAMS_MAX;
 
