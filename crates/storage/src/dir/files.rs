@@ -1,11 +1,12 @@
 //! Writes whole files, atomically.
 
 use std::ops::Range;
+use std::path::Path;
 
 use corelog_io::{BLOCK, Buf, File, IoError, Open, Platform, align_down, align_up};
 
 use super::PartitionDir;
-use crate::resources::FileOf;
+use crate::resources::{FileOf, Shared};
 use crate::segment::audit::READ_BYTES;
 
 /// What a new file holds.
@@ -39,23 +40,15 @@ impl<P: Platform> PartitionDir<P> {
             Content::Copy(_, range) => range.end - range.start,
         };
         let written = async {
-            let mut at = 0;
-            while at < len {
-                let mut buf = self
-                    .shared
-                    .alloc_up_to(READ_BYTES.min(len - at) as usize, &self.path(name))
-                    .await?;
-                let end = len.min(at + buf.as_ref().len() as u64);
+            for at in (0..len).step_by(READ_BYTES as usize) {
+                let end = len.min(at + READ_BYTES);
                 let piece = match &content {
                     Content::Bytes(bytes) => &bytes[at as usize..end as usize],
                     Content::Copy(from, range) => {
                         &read_range(*from, range.start + at..range.start + end).await?
                     }
                 };
-                buf.as_mut()[..piece.len()].copy_from_slice(piece);
-                buf.as_mut()[piece.len()..].fill(0);
-                file.write_at(buf.freeze(align_up(end - at) as usize), at).await?;
-                at = end;
+                write_padded(&self.shared, (&file, &self.path(name)), piece, at).await?;
             }
             file.set_len(len).await?;
             file.sync().await?;
@@ -67,6 +60,24 @@ impl<P: Platform> PartitionDir<P> {
         }
         written
     }
+}
+
+/// Writes `bytes` at the block boundary `at`, padded with zeros, and in pieces if buffers are scarce.
+pub(crate) async fn write_padded<P: Platform>(
+    shared: &Shared<P>,
+    (file, path): (&FileOf<P>, &Path),
+    mut bytes: &[u8],
+    mut at: u64,
+) -> Result<(), IoError> {
+    while !bytes.is_empty() {
+        let mut buf = shared.alloc_up_to(bytes.len(), path).await?;
+        let len = bytes.len().min(buf.as_ref().len());
+        buf.as_mut()[..len].copy_from_slice(&bytes[..len]);
+        buf.as_mut()[len..].fill(0);
+        file.write_at(buf.freeze(len.next_multiple_of(BLOCK)), at).await?;
+        (bytes, at) = (&bytes[len..], at + len as u64);
+    }
+    Ok(())
 }
 
 /// The bytes of `range`, which need not be aligned; fewer at the end of the file.

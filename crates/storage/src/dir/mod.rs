@@ -11,7 +11,7 @@ mod reader;
 mod segment;
 pub(crate) mod swap;
 
-pub(crate) use files::{Content, read_lossy, read_range, unaligned};
+pub(crate) use files::{Content, read_lossy, read_range, unaligned, write_padded};
 pub(crate) use reader::DirReader;
 pub(crate) use segment::Create;
 

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use corelog_format::{
     JOURNAL_RING_AT, JournalHead, JournalScan, SLOT_LEN, SlotError, scan_journal,
 };
-use corelog_io::{Buf, File, IoError, IoOp, Open, Platform, align_down, align_up};
+use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up};
 
 use super::backlog::Entry;
 use super::salvage::salvage;
-use crate::dir::read_lossy;
+use crate::dir::{read_lossy, write_padded};
 use crate::error::OpenError;
 use crate::resources::{FileOf, Shared};
 
@@ -182,10 +182,8 @@ async fn secure<P: Platform>(
             let why = "the journal is shorter than its head says";
             return Err(IoError::other(IoOp::Write, path, why));
         }
-        let mut buf = shared.alloc_up_to(len, path).await?;
-        let len = len.min(buf.as_ref().len());
-        buf.as_mut()[..len].copy_from_slice(&ring[at..at + len]);
-        file.write_at(buf.freeze(len), JOURNAL_RING_AT + at as u64).await?;
+        write_padded(shared, (file, path), &ring[at..at + len], JOURNAL_RING_AT + at as u64)
+            .await?;
         position += len as u64;
     }
     file.sync().await

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use corelog_format::segment_file_name;
-use corelog_io::{BLOCK, Buf, File, IoError, IoOp, Platform, align_down, align_up};
+use corelog_io::{BLOCK, File, IoError, IoOp, Platform, align_down, align_up};
 
-use crate::dir::PartitionDir;
+use crate::dir::{PartitionDir, write_padded};
 use crate::recover::survey::walk::Above;
 use crate::resources::FileOf;
 use crate::segment::scanner::{Damage, ReadFault, Walker, expect_at};
@@ -93,7 +93,9 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {
         for bytes in bytes.chunks(COPY_BYTES) {
             self.unwritten.extend_from_slice(bytes);
-            self.write_down_to(COPY_BYTES - 1).await?;
+            if self.unwritten.len() >= COPY_BYTES {
+                self.write(COPY_BYTES).await?;
+            }
         }
         Ok(())
     }
@@ -102,24 +104,18 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     async fn finish(&mut self, len: u64) -> Result<(), IoError> {
         let (end, filled) =
             (self.start + self.unwritten.len() as u64, self.unwritten.len() % BLOCK);
-        if filled > 0 {
-            let block = if len > end { self.block(align_down(end)).await? } else { vec![0; BLOCK] };
+        if filled > 0 && len > end {
+            let block = self.block(align_down(end)).await?;
             self.unwritten.extend_from_slice(&block[filled..]);
         }
-        self.write_down_to(0).await
+        self.write(self.unwritten.len()).await
     }
 
-    /// Writes whole blocks until at most `kept` bytes are unwritten.
-    async fn write_down_to(&mut self, kept: usize) -> Result<(), IoError> {
-        while self.unwritten.len() > kept {
-            let wanted = self.unwritten.len().min(COPY_BYTES);
-            let mut buf = self.dir.shared.alloc_up_to(wanted, &self.path).await?;
-            let len = wanted.min(buf.as_ref().len());
-            buf.as_mut()[..len].copy_from_slice(self.unwritten.drain(..len).as_slice());
-            self.file.write_at(buf.freeze(len), self.start).await?;
-            self.start += len as u64;
-        }
-        Ok(())
+    /// Writes the first `len` unwritten bytes.
+    async fn write(&mut self, len: usize) -> Result<(), IoError> {
+        let (bytes, at) = (self.unwritten.drain(..len), self.start);
+        self.start += len as u64;
+        write_padded(&self.dir.shared, (&self.file, &self.path), bytes.as_slice(), at).await
     }
 
     /// One block, padded with zeros. No checksum covers a part of a batch, so two reads must agree.
