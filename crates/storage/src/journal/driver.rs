@@ -38,11 +38,10 @@ impl<P: Platform> Core<P> {
                     async move |core, files| {
                         let began_us = core.now_us();
                         files.write(&group).await?;
-                        core.state.borrow_mut().unwritten_max =
-                            Some(core.shared.buffer_bytes() as u64);
+                        let mut state = core.state.borrow_mut();
+                        state.unwritten_max = Some(core.shared.buffer_bytes() as u64);
                         if is_durable {
-                            let overlap = &mut core.state.borrow_mut().overlap;
-                            overlap.wrote(group.records(), began_us, core.now_us());
+                            state.overlap.wrote(group.records(), began_us, core.now_us());
                         }
                         Ok(())
                     },

@@ -43,7 +43,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::Poll;
 
-use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
+use corelog_format::BatchHeader;
 use corelog_io::{IoError, Platform};
 
 pub(crate) use cost::Arrival;
@@ -312,16 +312,7 @@ impl<P: Platform> Journal<P> {
 
     /// Takes the batch for which [`Journal::offer`] has just answered [`Offer::Take`].
     pub(crate) fn push(&self, owner: Owner<'_>, batch: Stamped, urgency: Urgency) {
-        let Stamped { header, mut entry, awaited } = batch;
-        let mut state = self.core.state.borrow_mut();
-        entry.bytes = state.arena.keep(&header.encode(), &entry.bytes[BATCH_HEADER_LEN..]);
-        entry.position = state.push(owner.incarnation, &header, &entry.bytes, urgency);
-        if awaited > Ack::Appended {
-            let receipt = Receipt { member: owner.member.clone(), end_offset: entry.end_offset() };
-            state.watch(awaited, receipt);
-        }
-        state.pins.push(owner, entry);
-        drop(state);
+        self.core.state.borrow_mut().push(owner, batch, urgency);
         self.core.pump();
     }
 

@@ -15,8 +15,7 @@ use std::rc::{Rc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
-use corelog_format::{BatchHeader, JOURNAL_GROUP_ROOM, JournalHead};
+use corelog_format::{BATCH_HEADER_LEN, JOURNAL_GROUP_ROOM, JournalHead};
 use corelog_io::IoError;
 
 use super::arena::Arena;
@@ -24,7 +23,7 @@ use super::cost::RARE_US;
 use super::overlap::Overlap;
 use super::pins::Pins;
 use super::ring::{Group, Receipt, Ring, Urgency};
-use super::{JournalStats, Member, Progress, Reached};
+use super::{JournalStats, Member, Owner, Progress, Reached, Stamped};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 
@@ -127,7 +126,7 @@ impl Activity {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) pins: Pins,
-    pub(super) arena: Arena,
+    arena: Arena,
     pub(super) overlap: Overlap,
     pub(super) progress: Rc<Progress>,
     /// Backlogs are drained when their traffic stops.
@@ -231,18 +230,19 @@ impl State {
         self.waiting.push_back(member);
     }
 
-    pub(super) fn push(
-        &mut self,
-        incarnation: u64,
-        batch: &BatchHeader,
-        bytes: &Bytes,
-        urgency: Urgency,
-    ) -> u64 {
+    pub(super) fn push(&mut self, owner: Owner<'_>, batch: Stamped, urgency: Urgency) {
+        let Stamped { header, mut entry, awaited } = batch;
+        entry.bytes = self.arena.keep(&header.encode(), &entry.bytes[BATCH_HEADER_LEN..]);
+        entry.position = self.ring().push(owner.incarnation, &header, &entry.bytes, urgency);
         self.counts.batches += 1;
         if self.credit > 0 {
-            self.credit -= bytes.len() as i64;
+            self.credit -= entry.bytes.len() as i64;
         }
-        self.ring().push(incarnation, batch, bytes, urgency)
+        if awaited > Ack::Appended {
+            let receipt = Receipt { member: owner.member.clone(), end_offset: entry.end_offset() };
+            self.watch(awaited, receipt);
+        }
+        self.pins.push(owner, entry);
     }
 
     pub(super) fn watch(&mut self, level: Ack, receipt: Receipt) {

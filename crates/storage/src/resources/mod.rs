@@ -15,7 +15,7 @@ pub(crate) mod windows;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::path::{Path, PathBuf};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_io::{BLOCK, Clock, Disk, File, IoError, IoOp, Open, Platform, Spawn, align_up};
@@ -74,7 +74,7 @@ struct Inner<P: Platform> {
     alive: RefCell<HashMap<u64, u64>>,
     lives: Cell<u64>,
     /// Held by whoever makes an index again: one at a time.
-    reindex: RefCell<Weak<()>>,
+    reindex: Rc<()>,
     repairs: repairs::Repairs,
     devices: Devices,
     schedulers: RefCell<BTreeMap<u64, Rc<Scheduler<P>>>>,
@@ -118,7 +118,7 @@ impl<P: Platform> Shared<P> {
             held: Cell::new(0),
             alive: RefCell::default(),
             lives: Cell::new(0),
-            reindex: RefCell::default(),
+            reindex: Rc::default(),
             repairs: repairs::Repairs::default(),
             devices,
             schedulers: RefCell::new([(0, Rc::clone(&scheduler))].into()),
@@ -310,13 +310,7 @@ impl<P: Platform> Shared<P> {
 
     /// The turn to make an index again, until it is dropped; `None` where another has it.
     pub(crate) fn begin_reindex(&self) -> Option<Rc<()>> {
-        let mut reindex = self.inner.reindex.borrow_mut();
-        if reindex.strong_count() > 0 {
-            return None;
-        }
-        let turn = Rc::new(());
-        *reindex = Rc::downgrade(&turn);
-        Some(turn)
+        (Rc::strong_count(&self.inner.reindex) == 1).then(|| Rc::clone(&self.inner.reindex))
     }
 
     /// Advances the cache's time for a poll of files, and returns the tick.
@@ -397,10 +391,8 @@ impl<P: Platform> Shared<P> {
     pub(crate) fn hold(&self) -> Held<P> {
         Held { shared: self.clone(), bytes: 0 }
     }
-}
 
-impl<P: Platform> Shared<P> {
-    /// The same, for a partition that tells `observer` what happens to it.
+    /// This handle, for a partition that tells `observer` what happens to it.
     #[must_use]
     pub fn observed_by(&self, observer: Rc<dyn Observer>) -> Self {
         let mut shared = self.clone();
@@ -535,12 +527,9 @@ impl<P: Platform> Life<P> {
         true
     }
 
-    /// Forgets a window whose bytes are of no use; the next one who wants them reads anew.
+    /// Removes a window from the cache. The caller still holds it, so no memory is freed under the borrow.
     pub(crate) fn forget(&self, segment: u64, window: &Rc<Window<BytesOf<P>>>) {
-        let mut cache = self.shared.inner.cache.borrow_mut();
-        let kept = cache.windows.remove(self.number, segment, window);
-        drop(cache);
-        drop(kept);
+        self.shared.inner.cache.borrow_mut().windows.remove(self.number, segment, window);
     }
 
     /// Forgets handles, indexes and windows of segments below `first`, whose files are about to be

@@ -143,9 +143,8 @@ impl Actives {
 
     /// Goes round the circle, twice at most: what was used is passed over the first time.
     fn park_next(&self) -> bool {
-        let mut left = 2 * self.circle.borrow().len();
-        while left > 0 {
-            left -= 1;
+        let holders = self.circle.borrow().len();
+        for _ in 0..2 * holders {
             // Nothing is borrowed while a partition is asked: parking may run code that comes here.
             let next = self.circle.borrow_mut().pop_front();
             let Some(next) = next else { return false };

@@ -186,13 +186,12 @@ impl<P: Platform> Shared<P> {
     ) -> impl Future<Output = Option<Ticket<P>>> + use<P> {
         let (request, now_us) = (Request { class, transfer, bytes }, self.monotonic_us());
         let admitted = if self.scheduler.queue.borrow_mut().admit(request, now_us) {
-            Ok(request)
+            Ok(self.start(request, request.lane(), now_us))
         } else {
             let (promise, ticket) = Promise::new();
             self.enqueue(request, is_urgent, Waiter::Task(promise));
             Err(ticket)
         };
-        let admitted = admitted.map(|request| self.start(request, request.lane(), now_us));
         async move {
             match admitted {
                 Ok(ticket) => Some(ticket),
