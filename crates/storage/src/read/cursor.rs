@@ -38,10 +38,11 @@ pub(super) struct Cursor<P: Platform> {
     pub(super) began: Start,
     pub(super) rejected: u32,
     /// The next batch, or where the walk stopped. Unless it is a hint, what others have verified there is trusted.
-    at: Start,
+    pub(super) at: Start,
     window: Option<Rc<Window<BytesOf<P>>>>,
     work: u64,
-    refused: Option<u64>,
+    /// The length of the batch that ended the walk because it exceeds `Want::batch_max`.
+    pub(super) refused: Option<u64>,
 }
 
 impl<P: Platform> Cursor<P> {
@@ -71,21 +72,6 @@ impl<P: Platform> Cursor<P> {
         self.rejected += 1;
         self.began = self.source.before(self.began, self.rejected);
         self.seek(self.began);
-    }
-
-    /// Position of the next batch, or where the walk stopped.
-    pub(super) fn position(&self) -> u64 {
-        self.at.position
-    }
-
-    /// Offset of the next batch.
-    pub(super) fn offset(&self) -> u64 {
-        self.at.offset
-    }
-
-    /// The length of the batch that ended the walk because it exceeds `Want::batch_max`.
-    pub(super) fn refused(&self) -> Option<u64> {
-        self.refused
     }
 
     /// Memory that the window of the last batch costs.

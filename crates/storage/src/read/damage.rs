@@ -35,7 +35,7 @@ pub(super) fn error<P: Platform>(
     let next_segment = || view.segments.borrow().after(segment);
     let journaled = || {
         let first = view.in_backlog(|backlog| backlog.first().map(|first| first.base_offset));
-        first.filter(|first| *first > cursor.offset())
+        first.filter(|first| *first > cursor.at.offset)
     };
     let resume_offset = behind.map(|start| start.offset).or_else(next_segment).or_else(journaled);
     match fault {
@@ -48,7 +48,7 @@ pub(super) fn error<P: Platform>(
             PollError::Corrupt { segment, position, resume_offset, why }
         }
         ReadFault::Io(error) if error.is_unreadable() => {
-            let position = cursor.position();
+            let position = cursor.at.position;
             PollError::Unreadable { segment, position, resume_offset, error }
         }
         ReadFault::Io(error) => PollError::Io(error),
@@ -57,16 +57,16 @@ pub(super) fn error<P: Platform>(
 
 /// The first sound batch of the segment after the damage at which `cursor` stopped.
 pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Start>, IoError> {
-    let (source, mut at) = (&cursor.source, cursor.position());
+    let (source, mut at) = (&cursor.source, cursor.at.position);
     let (view, written) = (&source.view, source.view.end.extent().written);
     let sealed_end = view.segments.borrow().after(source.segment);
     let (offset_end, end) =
         sealed_end.map_or((written.next_offset, written.position), |it| (it, u64::MAX));
     let hints = source.look(|index| index.entries().to_vec());
-    let mut walk = Walk::new(view.place.partition_id, cursor.offset()..offset_end, at..end, hints);
+    let mut walk = Walk::new(view.place.partition_id, cursor.at.offset..offset_end, at..end, hints);
     let first = OnceCell::new();
     let mut note = |found| match found {
-        Found::Batch(header, position) if header.base_offset > cursor.offset() => {
+        Found::Batch(header, position) if header.base_offset > cursor.at.offset => {
             let _ = first.set(Start { position, offset: header.base_offset, hint: false });
         }
         _ => {}
@@ -93,7 +93,7 @@ pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Sta
     walk.finish(&mut note);
     // After too many unreadable bytes, only the index can show where to continue.
     let is_later = |entry: &&IndexEntry| {
-        entry.position >= at && (cursor.offset() + 1..offset_end).contains(&entry.base_offset)
+        entry.position >= at && (cursor.at.offset + 1..offset_end).contains(&entry.base_offset)
     };
     let indexed =
         source.look(|index| index.entries().iter().find(is_later).copied().map(Start::of));

@@ -40,7 +40,7 @@ pub(super) async fn serve<P: Platform>(
     let after = view.segments.borrow().after(segment);
     let mut goes_on = None;
     while let Some(batch) = found {
-        let (begin, end) = (cursor.position() - batch.header.batch_length, cursor.position());
+        let (begin, end) = (cursor.at.position - batch.header.batch_length, cursor.at.position);
         let taken = take(selection, &view.slices, &batch, cursor.window_cost(), held);
         if taken > 0 && std::mem::take(&mut looked_up) {
             view.looked_up(segment, begin - cursor.began.position, cursor.rejected > 0);
@@ -68,7 +68,7 @@ pub(super) async fn serve<P: Platform>(
         want = self::want(selection, 0, &reader);
         found = self::next(&mut cursor, &want, wanted).await?;
     }
-    if let Some(len) = cursor.refused() {
+    if let Some(len) = cursor.refused {
         selection.refuse(len);
     }
     let next = selection.next();
@@ -82,7 +82,7 @@ pub(super) async fn serve<P: Platform>(
     if next > wanted || selection.is_done() {
         return Ok(());
     }
-    Err(ended_early(segment, cursor.position(), after))
+    Err(ended_early(segment, cursor.at.position, after))
 }
 
 /// The reader's state for this poll. It counts as sequential if it continues soon after its last one.
@@ -120,12 +120,10 @@ async fn next<P: Platform>(
 
 fn want<S: corelog_io::SharedBytes>(selection: &Selection<S>, way: u64, reader: &Hint) -> Want {
     let (bytes, until) = (selection.bytes_left() as u64, selection.until());
-    let batch_max = selection.batch_max;
-    match reader.is_counted {
-        // A poll's byte limit says little about what it will take; the reader's pace does.
-        true => Want { bytes: bytes.min(reader.pace), until, way, run: reader.pace, batch_max },
-        false => Want { bytes, until, way, run: 0, batch_max },
-    }
+    // A poll's byte limit says little about what it will take; a sequential reader's pace does.
+    let (bytes, run) =
+        if reader.is_counted { (bytes.min(reader.pace), reader.pace) } else { (bytes, 0) };
+    Want { bytes, until, way, run, batch_max: selection.batch_max }
 }
 
 /// The bytes that the poll took of the batch.

@@ -25,6 +25,7 @@ const READ_BYTES: usize = 256 << 10;
 const RISES_MAX: usize = 1 << 10;
 
 /// What is known of a partition's batches that another server has stamped.
+#[derive(Default)]
 pub(crate) struct Foreign {
     /// They stand below this offset, ours at and above it.
     end: u64,
@@ -41,9 +42,7 @@ pub(crate) struct Foreign {
 
 impl Foreign {
     pub(crate) fn new(end: u64, opened_us: u64) -> Self {
-        let (known, latest) = (RefCell::default(), RefCell::default());
-        let (walking, walked) = (Cell::new(false), Rc::default());
-        Foreign { end, opened_us, known, latest, walking, walked }
+        Foreign { end, opened_us, ..Foreign::default() }
     }
 
     /// The first offset that is ours.
@@ -79,7 +78,7 @@ impl Drop for Walking<'_> {
 }
 
 /// How the highest time so far rises along a segment's foreign batches, as far as they can be read.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Times {
     /// Of all of them; `None` without one.
     highest: Option<u64>,
@@ -104,8 +103,7 @@ struct Rise {
 
 impl Times {
     fn new(step: u64) -> Self {
-        let (highest, rises) = (None, Vec::new());
-        Times { highest, rises, step, holes: false, torn: false, unread: false }
+        Times { step, ..Times::default() }
     }
 
     /// A batch begins here, or what is left of one.

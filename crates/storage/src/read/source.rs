@@ -160,22 +160,15 @@ impl<P: Platform> Source<P> {
     ) -> Result<Rc<Window<BytesOf<P>>>, IoError> {
         let mut least = false;
         loop {
-            let found = self.view.life.window(self.segment, position);
-            let found = found.filter(|window| {
+            let found = self.view.life.window(self.segment, position).filter(|window| {
                 let is_useful = window.covers(position, at_least) && !window.is_failed();
-                if !is_useful {
-                    self.view.life.touch(self.segment, window, Stage::Spent);
-                }
+                let stage = if is_useful { stage(want) } else { Stage::Spent };
+                self.view.life.touch(self.segment, window, stage);
                 is_useful
             });
             let is_ours = found.is_none();
-            let window = match found {
-                Some(window) => {
-                    self.view.life.touch(self.segment, &window, stage(want));
-                    window
-                }
-                None => self.read_now(position, at_least, least, want, is_urgent),
-            };
+            let window =
+                found.unwrap_or_else(|| self.read_now(position, at_least, least, want, is_urgent));
             self.read_ahead(&window, position, want);
             window.ended().await;
             self.view.shared.reads_sent().await;
