@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use corelog_format::QUARANTINE_DIR;
-use corelog_io::{Disk, File, IoError, Open, Platform};
+use corelog_io::{Disk, File, IoError, Platform};
 
-use super::{Content, PartitionDir, read_range};
+use super::{Content, DirReader, PartitionDir, read_range};
 use crate::resources::FileOf;
 use crate::segment::audit::READ_BYTES;
 
@@ -49,13 +49,7 @@ impl<P: Platform> PartitionDir<P> {
     ) -> Result<PathBuf, IoError> {
         let (copies, mut name) = self.copies(stem).await?;
         for copy in copies {
-            match is_copy(
-                &self.shared.open(&self.path(&copy), Open::default()).await?,
-                file,
-                &range,
-            )
-            .await
-            {
+            match is_copy(&DirReader::new(self).open(&copy).await?, file, &range).await {
                 // It is written again, because the sync of its name may have failed.
                 Ok(true) => name = copy,
                 Err(error) if !error.is_unreadable() => return Err(error),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use corelog_format::{
     JOURNAL_RING_AT, JournalHead, JournalScan, SLOT_LEN, SlotError, scan_journal,
 };
-use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up};
+use corelog_io::{File, IoError, IoOp, Open, Platform, align_down, align_up, found};
 
 use super::backlog::Entry;
 use super::salvage::salvage;
@@ -87,10 +87,8 @@ pub(super) async fn read<P: Platform>(
 ) -> Result<Recovered, OpenError> {
     let absent = Recovered { is_absent: true, ..Recovered::default() };
     // The lock waits out the writes of a process that was killed.
-    let file = match shared.open(path, Open { write: true, lock: true, ..Open::default() }).await {
-        Err(error) if error.is_not_found() => return Ok(absent),
-        opened => opened?,
-    };
+    let how = Open { write: true, lock: true, ..Open::default() };
+    let Some(file) = found(shared.open(path, how).await)? else { return Ok(absent) };
     let recovered = read_open(shared, &file, path).await;
     file.close().await?;
     Ok(recovered?.unwrap_or(absent))

@@ -1,7 +1,6 @@
 //! Uploads one sealed segment and its index. The log is verified while it is read.
 
 use std::cell::OnceCell;
-use std::io;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -186,6 +185,6 @@ impl<F: File> Local<'_, F> {
     }
 
     fn unstable(&self, why: &str) -> TierError {
-        IoError::new(IoOp::Read, self.path, io::Error::other(why)).into()
+        IoError::other(IoOp::Read, self.path, why).into()
     }
 }

@@ -10,7 +10,6 @@
 //! | synced and damaged | such a gap |
 //! | after a tear that an earlier replay has recorded | possibly after a torn write, whatever the journal says now |
 
-use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -34,10 +33,7 @@ pub(in crate::recover) fn keep(batches: &[Entry], tear: Option<JournalTear>) -> 
         batches.len(),
         tear.map(|tear| tear.to_string()).unwrap_or_default()
     );
-    Some(Step::KeepBatches(
-        name,
-        batches.iter().map(|batch| &batch.bytes[..]).collect::<Vec<_>>().concat(),
-    ))
+    Some(Step::KeepBatches(name, batches.iter().flat_map(|it| &it.bytes).copied().collect()))
 }
 
 /// The journaled batches whose offsets recovery is about to pass over because of damage.
@@ -62,11 +58,11 @@ pub(super) fn passed_over(
         passed.last().is_some_and(|last| last.end_offset() > walked.known.next_offset);
     for damage in damage.iter().filter(|_| is_only_copy) {
         if let OpenDamage::Unreadable { segment, position } = damage {
-            let why = io::Error::other(format!(
+            let why = format!(
                 "unreadable from byte {position}, so the journaled batches cannot be placed; reopen \
                  the partition, or first replace the file with a copy of its readable blocks"
-            ));
-            return Err(IoError::new(IoOp::Read, log_path(&place.dir, *segment), why));
+            );
+            return Err(IoError::other(IoOp::Read, log_path(&place.dir, *segment), why));
         }
     }
     Ok(passed)

@@ -15,7 +15,7 @@ use corelog_format::{
     FileKind, JournalTear, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name,
     parse_file_name, parse_gap_file_name, segment_file_name,
 };
-use corelog_io::{File, IoError, Platform};
+use corelog_io::{File, IoError, Platform, found};
 
 use super::step::{COPY_FILE, COPY_INTENT, CUT_INTENT};
 use crate::config::Place;
@@ -79,14 +79,11 @@ impl Survey {
         dir: &DirReader<'_, P>,
     ) -> Result<(Survey, Option<Marker>), OpenError> {
         let (place, mut survey) = (dir.place, Survey::default());
-        let names = match dir.list(&place.dir).await {
-            Err(error) if error.is_not_found() && place.dir == place.root => {
+        let Some(names) = found(dir.list(&place.dir).await)? else {
+            if place.dir == place.root {
                 return Err(OpenError::Missing { dir: place.dir.clone() });
             }
-            Err(error) if error.is_not_found() => {
-                return Ok((Survey { is_new: true, ..survey }, None));
-            }
-            listed => listed?,
+            return Ok((Survey { is_new: true, ..survey }, None));
         };
         let mut indexes = Vec::new();
         for (name, is_no_file) in names {

@@ -1,7 +1,7 @@
 //! Loads an index in bounded memory, whatever its file holds.
 
 use corelog_format::{INDEX_ENTRY_LEN, IndexEntry};
-use corelog_io::{BLOCK, File, IoError, Open, align_up};
+use corelog_io::{BLOCK, File, IoError, Open, align_up, found};
 
 use super::{POSITION_MAX, SparseIndex};
 
@@ -21,10 +21,7 @@ pub(crate) const OPEN: Open =
 /// there is no file, or nothing of use in it, the index is empty, which is always correct. `None`
 /// where the disk could not say: correct as an empty one is, but not to be kept.
 pub(crate) async fn load<F: File>(opened: Result<F, IoError>, step: u64) -> Option<SparseIndex> {
-    let file = match opened {
-        Err(error) if error.is_not_found() => return Some(SparseIndex::default()),
-        opened => opened.ok()?,
-    };
+    let Some(file) = found(opened).ok()? else { return Some(SparseIndex::default()) };
     let len = file.len().await.ok()?.min(FILE_MAX);
     let mut thinned = Thinned::new(step, ENTRIES_MAX);
     let mut at = 0;
