@@ -3,18 +3,19 @@
 //! Errors that share their cause through an `Arc` implement `source` by hand: `thiserror` would return
 //! the `Arc`, which callers cannot downcast to `IoError`.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use corelog_format::{FormatError, ManifestError};
 use corelog_io::IoError;
+use derive_more::Display;
 
 use crate::condition::{Condition, Remedy};
 use crate::config::ConfigError;
 
 /// The I/O error that poisoned a partition. Later operations report the same fault.
-#[derive(Debug)]
+#[derive(Debug, Display)]
+#[display("{error} (at {since_us} us since the epoch)")]
 #[non_exhaustive]
 pub struct Fault {
     /// Microseconds since the Unix epoch, by the partition's clock.
@@ -26,49 +27,62 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// True if reopening does not help, and the error says what does.
-    fn names_remedy(&self) -> bool {
-        self.condition.remedy() == Remedy::Operator
+    /// The message with `advice` to reopen, unless that cannot help. Then the error names the remedy.
+    fn advising(&self, advice: &str) -> String {
+        match self.condition.remedy() {
+            Remedy::Operator => self.error.to_string(),
+            Remedy::Reopen | Remedy::Retry => format!("{advice}: {self}"),
+        }
     }
 }
 
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (at {} us since the epoch)", self.error, self.since_us)
-    }
+fn retry(error: &IoError) -> String {
+    format!("{} and retry: {error}", error.remedy())
 }
 
 /// Why a batch was not appended, or its durability cannot be confirmed.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Display)]
 #[non_exhaustive]
 pub enum AppendError {
     /// No space for the batch. Nothing of it was stored and no offset was used; append again once
     /// space is free.
+    #[display("no space for the batch, nothing stored; free space and retry: {_0}")]
     StorageFull(Arc<IoError>),
     /// The next segment's file could not be created, for example for lack of descriptors or
     /// permissions. Nothing of the batch was stored and no offset was used; append again to retry.
+    #[display("cannot create the next segment, nothing stored; {}", retry(_0))]
     NoSegment(Arc<IoError>),
     /// The active segment's file was closed to free a descriptor and could not be reopened. Nothing
     /// was stored and no offset was used, so the append can be retried. A flush that fails with
     /// this error has made nothing durable.
+    #[display("cannot open the active segment, nothing stored; {}", retry(_0))]
     NoFile(Arc<IoError>),
     /// The stored consumer offsets were unreadable when the partition was opened. One may be beyond
     /// the end of the log, so new messages could count as consumed. Nothing was stored and no
     /// offset was used. The engine rereads the offsets every second, so the append can be retried.
+    #[display("the stored consumer offsets cannot be read, nothing stored; {}", retry(_0))]
     Offsets(Arc<IoError>),
     /// A write or sync of this partition failed. The batch may or may not be stored. The partition
     /// takes no more appends until it is reopened; what was written before is still served.
+    #[display("{}", _0.advising("the partition refuses appends after a fault; reopen it"))]
     Poisoned(Arc<Fault>),
     /// The partition is closed or closing. Nothing of the batch was stored.
+    #[display("the partition is closed, nothing stored; open it again and retry")]
     Closed,
     /// The batch would overflow the partition's offsets. Nothing was stored.
+    #[display(
+        "too few offsets remain from {next_offset} for the batch, nothing stored; append to \
+         another partition"
+    )]
     OffsetsExhausted {
         /// The offset the batch would have started at.
         next_offset: u64,
     },
     /// A replica accepts only stamped batches. Nothing was stored.
+    #[display("a replica accepts only stamped batches; use `append_stamped`")]
     NotStamped,
     /// The stamped batch belongs to a partition with another number. Nothing was stored.
+    #[display("the batch is stamped for partition {found}, not {expected}; append it there")]
     WrongPartition {
         /// This partition's number.
         expected: u32,
@@ -76,6 +90,10 @@ pub enum AppendError {
         found: u64,
     },
     /// The stamped batch does not begin at the end of the log. Nothing was stored.
+    #[display(
+        "the batch begins at offset {found}, but the log ends at {expected}; send the batch that \
+         begins there, or truncate or reset the log"
+    )]
     WrongOffset {
         /// The end of the log.
         expected: u64,
@@ -83,6 +101,10 @@ pub enum AppendError {
         found: u64,
     },
     /// The stamped batch is not later than the last one, or is above `i64::MAX`. Nothing was stored.
+    #[display(
+        "the batch's timestamp {found} must be above the log's last, {last}, and below 2^63; the \
+         logs have diverged, or the stamp is wrong"
+    )]
     WrongTimestamp {
         /// The timestamp of the log's last batch.
         last: u64,
@@ -91,101 +113,43 @@ pub enum AppendError {
     },
     /// A conditional append found the log ending at this offset. A shard reports its own variant.
     #[doc(hidden)]
+    #[display("the log ends at offset {_0}, not at the expected one; nothing stored")]
     Conflict(u64),
     /// A conditional append names another incarnation. A shard reports its own variant.
     #[doc(hidden)]
+    #[display("the partition was purged or recreated, nothing stored; look up its new incarnation")]
     Replaced,
     /// The partition's condition refuses the request. Nothing was stored.
     OutOfService(Condition),
 }
 
-impl fmt::Display for AppendError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl AppendError {
+    /// The disk's error, if that is the cause.
+    pub(crate) fn io(&self) -> Option<&IoError> {
+        use AppendError::{NoFile, NoSegment, Offsets, Poisoned, StorageFull};
         match self {
-            AppendError::StorageFull(error) => {
-                write!(f, "no space for the batch, nothing stored; free space and retry: {error}")
-            }
-            AppendError::NoSegment(error) => {
-                let remedy = error.remedy();
-                write!(
-                    f,
-                    "cannot create the next segment, nothing stored; {remedy} and retry: {error}"
-                )
-            }
-            AppendError::NoFile(error) => {
-                let remedy = error.remedy();
-                write!(
-                    f,
-                    "cannot open the active segment, nothing stored; {remedy} and retry: {error}"
-                )
-            }
-            AppendError::Offsets(error) => {
-                write!(
-                    f,
-                    "the stored consumer offsets cannot be read, nothing stored; {} and retry: \
-                     {error}",
-                    error.remedy()
-                )
-            }
-            AppendError::OutOfService(condition) => condition.fmt(f),
-AppendError::Poisoned(fault) if fault.names_remedy() => fault.error.fmt(f),
-AppendError::Poisoned(fault) => { write!(f, "the partition refuses appends after a fault; reopen it: {fault}")
-            }
-            AppendError::Closed => {
-                f.write_str("the partition is closed, nothing stored; open it again and retry")
-            }
-            AppendError::OffsetsExhausted { next_offset } => {
-                write!(
-                    f,
-                    "too few offsets remain from {next_offset} for the batch, nothing stored; \
-                     append to another partition"
-                )
-            }
-            AppendError::Conflict(end) => {
-                write!(f, "the log ends at offset {end}, not at the expected one; nothing stored")
-            }
-            AppendError::Replaced => f.write_str(
-                "the partition was purged or recreated, nothing stored; look up its new incarnation",
-            ),
-            AppendError::NotStamped => {
-                f.write_str("a replica accepts only stamped batches; use `append_stamped`")
-            }
-            AppendError::WrongPartition { expected, found } => write!(
-                f,
-                "the batch is stamped for partition {found}, not {expected}; append it there"
-            ),
-            AppendError::WrongOffset { expected, found } => write!(
-                f,
-                "the batch begins at offset {found}, but the log ends at {expected}; send the \
-                 batch that begins there, or truncate or reset the log"
-            ),
-            AppendError::WrongTimestamp { last, found } => write!(
-                f,
-                "the batch's timestamp {found} must be above the log's last, {last}, and below \
-                 2^63; the logs have diverged, or the stamp is wrong"
-            ),
+            StorageFull(error) | NoSegment(error) | NoFile(error) | Offsets(error) => Some(error),
+            Poisoned(fault) => Some(&fault.error),
+            _ => None,
         }
     }
 }
 
 impl std::error::Error for AppendError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            AppendError::StorageFull(error)
-            | AppendError::NoSegment(error)
-            | AppendError::NoFile(error)
-            | AppendError::Offsets(error) => Some(error.as_ref()),
-            AppendError::Poisoned(fault) => Some(&fault.error),
-            _ => None,
-        }
+        Some(self.io()?)
     }
 }
 
 /// Why a poll failed. A read error is never reported as a missing offset.
-#[derive(Debug)]
+#[derive(Debug, Display)]
 #[non_exhaustive]
 pub enum PollError {
     /// Stored bytes are damaged. The messages before the damage can still be polled.
+    #[display("{segment:020}.log is damaged at byte {position}: {why}; {}", match resume_offset {
+        Some(offset) => format!("poll from offset {offset} to skip the damage"),
+        None => "nothing readable follows; restore the file, or poll what is appended next".into(),
+    })]
     Corrupt {
         /// First offset of the segment, which is its file name.
         segment: u64,
@@ -197,6 +161,10 @@ pub enum PollError {
         why: FormatError,
     },
     /// The device failed to read some bytes. A retry may succeed.
+    #[display("{segment:020}.log cannot be read at byte {position}: {error}; {}", match resume_offset {
+        Some(offset) => format!("poll again, or from offset {offset} to skip it"),
+        None => "poll again; nothing readable follows".into(),
+    })]
     Unreadable {
         /// First offset of the segment, which is its file name.
         segment: u64,
@@ -208,14 +176,22 @@ pub enum PollError {
         error: IoError,
     },
     /// A read failed. This does not imply that the data is damaged.
+    #[display("{}", match self.condition() {
+        Some(_) => _0.to_string(),
+        None => format!("cannot read the log; {} and poll again: {_0}", _0.remedy()),
+    })]
     Io(IoError),
     /// The stored consumer offsets were unreadable when the partition was opened.
+    #[display("cannot read the consumer's offset; {} and poll again: {_0}", _0.remedy())]
     Offsets(Arc<IoError>),
     /// The messages are being fetched from the object store, and the poll may not wait for them.
+    #[display("the messages are being fetched from the object store; poll again")]
     Fetching,
     /// The partition is closed.
+    #[display("the partition is closed; open it again to poll")]
     Closed,
     /// The poll needs a batch of this many bytes, which exceeds its limit. No offset was committed.
+    #[display("the next batch has {_0} bytes; poll again with a higher batch limit")]
     BatchTooLong(usize),
 }
 
@@ -224,49 +200,6 @@ impl PollError {
     pub fn condition(&self) -> Option<Condition> {
         let PollError::Io(error) = self else { return None };
         error.source.get_ref()?.downcast_ref().copied()
-    }
-}
-
-impl fmt::Display for PollError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PollError::Corrupt { segment, position, resume_offset, why } => {
-                write!(f, "{segment:020}.log is damaged at byte {position}: {why}; ")?;
-                match resume_offset {
-                    Some(offset) => write!(f, "poll from offset {offset} to skip the damage"),
-                    None => f.write_str(
-                        "nothing readable follows; restore the file, or poll what is appended next",
-                    ),
-                }
-            }
-            PollError::Unreadable { segment, position, resume_offset, error } => {
-                write!(
-                    f,
-                    "{segment:020}.log cannot be read at byte {position}: {error}; poll again"
-                )?;
-                match resume_offset {
-                    Some(offset) => write!(f, ", or from offset {offset} to skip it"),
-                    None => f.write_str("; nothing readable follows"),
-                }
-            }
-            PollError::BatchTooLong(bytes) => {
-                write!(f, "the next batch has {bytes} bytes; poll again with a higher batch limit")
-            }
-            PollError::Io(error) if self.condition().is_some() => error.fmt(f),
-            PollError::Io(error) => {
-                let remedy = error.remedy();
-                write!(f, "cannot read the log; {remedy} and poll again: {error}")
-            }
-            PollError::Offsets(error) => write!(
-                f,
-                "cannot read the consumer's offset; {} and poll again: {error}",
-                error.remedy()
-            ),
-            PollError::Fetching => {
-                f.write_str("the messages are being fetched from the object store; poll again")
-            }
-            PollError::Closed => f.write_str("the partition is closed; open it again to poll"),
-        }
     }
 }
 
@@ -381,16 +314,20 @@ pub enum ReopenError {
 }
 
 /// Why deleting the oldest segments of a log failed or was incomplete.
-#[derive(Debug)]
+#[derive(Debug, Display)]
 #[non_exhaustive]
 pub enum TrimError {
     /// The manifest could not be stored. Nothing was removed and the partition remains usable. Trim
     /// again. If the process crashes before the manifest is stored again, the next start may find
     /// the log trimmed.
+    #[display("cannot store the new start offset, nothing was removed; retry: {_0}")]
     Manifest(IoError),
     /// The log now durably begins at `start`, but an older file remains or may reappear after a
     /// crash. It is never served, and is removed when the partition is next opened. A failed
     /// directory sync also poisons the partition.
+    #[display(
+        "the log begins at {start} now; the next startup removes the remaining files: {error}"
+    )]
     Remove {
         /// First retained offset.
         start: u64,
@@ -398,33 +335,14 @@ pub enum TrimError {
         error: IoError,
     },
     /// The partition has had a fault. Nothing was removed; reopen it and trim again.
+    #[display("{}", _0.advising("cannot delete segments after a fault; reopen the partition"))]
     Poisoned(Arc<Fault>),
     /// The partition is closed. Nothing was removed, unless the close came while this was running.
+    #[display("the partition is closed; open it again to delete segments")]
     Closed,
     /// A backup is copying the partition. Nothing was removed.
+    #[display("{}", LogError::BackupRunning)]
     BackupRunning,
-}
-
-impl fmt::Display for TrimError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TrimError::Manifest(error) => {
-                write!(f, "cannot store the new start offset, nothing was removed; retry: {error}")
-            }
-            TrimError::Remove { start, error } => write!(
-                f,
-                "the log begins at {start} now; the next startup removes the remaining files: {error}"
-            ),
-            TrimError::Poisoned(fault) if fault.names_remedy() => fault.error.fmt(f),
-            TrimError::Poisoned(fault) => {
-                write!(f, "cannot delete segments after a fault; reopen the partition: {fault}")
-            }
-            TrimError::Closed => {
-                f.write_str("the partition is closed; open it again to delete segments")
-            }
-            TrimError::BackupRunning => LogError::BackupRunning.fmt(f),
-        }
-    }
 }
 
 impl std::error::Error for TrimError {
@@ -506,29 +424,18 @@ pub enum LogError {
 
 /// Why a partition did not close cleanly. Its files are released anyway, and it is recovered when
 /// it is next opened.
-#[derive(Debug)]
+#[derive(Debug, Display)]
 #[non_exhaustive]
 pub enum CloseError {
     /// The partition was poisoned. Earlier acknowledgements remain valid.
+    #[display("{}", _0.advising("closed after a fault; open it again to recover"))]
     Poisoned(Arc<Fault>),
     /// The final sync, truncation or update of the durable mark failed.
+    #[display("the partition was not closed cleanly; open it again to recover: {_0}")]
     Io(IoError),
     /// The partition was already closed.
+    #[display("the partition is already closed")]
     Closed,
-}
-
-impl fmt::Display for CloseError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CloseError::Poisoned(fault) => {
-                write!(f, "closed after a fault; open it again to recover: {fault}")
-            }
-            CloseError::Io(error) => {
-                write!(f, "the partition was not closed cleanly; open it again to recover: {error}")
-            }
-            CloseError::Closed => f.write_str("the partition is already closed"),
-        }
-    }
 }
 
 impl std::error::Error for CloseError {

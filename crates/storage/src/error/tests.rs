@@ -141,11 +141,7 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
             OpenError::NewerFormat { path: "/data/p/0.log".into(), why },
             &["/data/p/0.log", "byte 52", "newer format"],
         ),
-        (OpenError::Missing { dir: "/data/p".into() }, &["/data/p"]),
-        (
-            OpenError::Missing { dir: "/data/p/accept-loss".into() },
-            &["/data/p is missing", "--losses"],
-        ),
+        (OpenError::Missing { dir: "/data/p".into() }, &["/data/p is missing", "--losses"]),
         (OpenError::Config(config), &["segment_size = 1", "from 2 to 3"]),
         (OpenError::Locked { path: PATH.into() }, &[PATH]),
         (OpenError::Manifest { path: PATH.into(), why: newer }, &[PATH, "version 9"]),
