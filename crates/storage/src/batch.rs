@@ -87,13 +87,8 @@ impl AdmittedBatch {
             return AdmittedBatch::admit(bytes);
         }
         let admitted = admit_with(&bytes, scratch.take())?;
-        Ok(AdmittedBatch {
-            admitted,
-            bytes,
-            scratch: Some(scratch.clone()),
-            is_stamped: false,
-            condition: None,
-        })
+        let scratch = Some(scratch.clone());
+        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, condition: None })
     }
 
     /// Keeps the partition, offset and timestamp in the batch's header: it is stored verbatim, and
@@ -137,35 +132,21 @@ impl AdmittedBatch {
         self.admitted.message_count()
     }
 
-    /// The stored header for this place and time, and the bytes whose header it replaces.
+    /// The stored header as bytes and as fields, and the batch whose header it replaces.
+    #[inline]
     pub(crate) fn stamp(
         mut self,
         partition_id: u32,
         base_offset: u64,
         base_timestamp: u64,
-    ) -> ([u8; BATCH_HEADER_LEN], Bytes) {
+    ) -> ([u8; BATCH_HEADER_LEN], BatchHeader, Bytes) {
         assert!(self.allows_offset(base_offset), "the condition was checked");
         let header = self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
+        let fields = *self.admitted.header();
         if let Some(scratch) = self.scratch {
             scratch.give(self.admitted.into_scratch());
         }
-        (header, self.bytes)
-    }
-
-    /// As [`AdmittedBatch::stamp`], with the header's fields instead of its bytes.
-    pub(crate) fn stamp_fields(
-        mut self,
-        partition_id: u32,
-        base_offset: u64,
-        base_timestamp: u64,
-    ) -> (BatchHeader, Bytes) {
-        assert!(self.allows_offset(base_offset), "the condition was checked");
-        self.admitted.stamp(u64::from(partition_id), base_offset, base_timestamp);
-        let header = *self.admitted.header();
-        if let Some(scratch) = self.scratch {
-            scratch.give(self.admitted.into_scratch());
-        }
-        (header, self.bytes)
+        (header, fields, self.bytes)
     }
 }
 

@@ -55,18 +55,19 @@ macro_rules! counts {
         }
 
         impl PartitionStats {
-            pub(crate) fn new(now: Now, counts: Counts) -> Self {
+            /// The statistics of an idle partition with these counts.
+            pub(crate) fn new(watermarks: Watermarks, condition: Condition, counts: Counts) -> Self {
                 PartitionStats {
-                    watermarks: now.watermarks,
-                    segments: now.segments,
+                    watermarks,
+                    segments: 0,
                     $($name: counts.$name,)*
-                    writes_in_flight: now.writes_in_flight,
-                    waiting_appends: now.waiting_appends,
-                    condition: now.condition,
-                    poisoned: now.condition >= Condition::Poisoned,
-                    files_missing: now.condition == Condition::DirectoryLost,
-                    storage_full: now.storage_full,
-                    retention_hold: now.retention_hold,
+                    writes_in_flight: 0,
+                    waiting_appends: 0,
+                    condition,
+                    poisoned: condition >= Condition::Poisoned,
+                    files_missing: condition == Condition::DirectoryLost,
+                    storage_full: false,
+                    retention_hold: None,
                 }
             }
 
@@ -76,17 +77,6 @@ macro_rules! counts {
             }
         }
     };
-}
-
-/// What is not counted but looked at.
-pub(crate) struct Now {
-    pub(crate) watermarks: Watermarks,
-    pub(crate) segments: usize,
-    pub(crate) writes_in_flight: usize,
-    pub(crate) waiting_appends: usize,
-    pub(crate) condition: Condition,
-    pub(crate) storage_full: bool,
-    pub(crate) retention_hold: Option<RetentionHold>,
 }
 
 counts! {

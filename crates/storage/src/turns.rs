@@ -34,3 +34,24 @@ impl Drop for Turn {
         self.0.freed.raise();
     }
 }
+
+/// Counts running tasks, such as trims, so that a cut or a close can wait for them.
+pub(crate) struct Tasks(Rc<Turns>);
+
+impl Default for Tasks {
+    fn default() -> Self {
+        Tasks(Turns::new(usize::MAX))
+    }
+}
+
+impl Tasks {
+    /// Counts a task until the result is dropped.
+    pub(crate) fn begin(&self) -> Turn {
+        self.0.free.update(|free| free - 1);
+        Turn(Rc::clone(&self.0), 1)
+    }
+
+    pub(crate) async fn idle(&self) {
+        self.0.take(usize::MAX).await;
+    }
+}

@@ -18,14 +18,10 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn wrote(&mut self, id: u64) -> bool {
         let Some(position) = self.writes.done(id) else { return false };
         let (before, answers) = (self.written.position, self.ready.len());
-        let mut moved = false;
-        while self.ends.front().is_some_and(|end| end.position <= position)
-            && let Some(end) = self.ends.pop_front()
-        {
+        while let Some(end) = self.ends.pop_front_if(|end| end.position <= position) {
             self.written = end;
-            moved = true;
         }
-        if !moved {
+        if self.written.position == before {
             return false;
         }
         self.watermarks.raise(Ack::Written, self.written.next_offset);

@@ -69,8 +69,9 @@ impl<D: Disk, A> Appender<D, A> {
     pub(crate) fn no_file(&mut self, error: Arc<IoError>) {
         self.end_step(|busy| &mut busy.opening);
         self.roll.apply(RollEvent::NoFile);
+        let error = AppendError::NoFile(error);
         // Only a flush can wait for a sync without having kept the handle.
-        self.waiting.refuse_durable(&error, &mut self.ready);
-        self.refuse_next(AppendError::NoFile(error));
+        self.waiting.refuse_above(0, &error, &mut self.ready);
+        self.refuse_next(error);
     }
 }

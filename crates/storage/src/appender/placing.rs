@@ -105,7 +105,7 @@ impl<D: Disk, A> Appender<D, A> {
         };
         self.space.note(len);
         self.pending_bytes -= batch.len();
-        let (header, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
+        let (header, _, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
         let place =
             BatchPlace { base_offset, base_timestamp, message_count: count, position: end, len };
         debug_assert_eq!(place.end_offset(), next_offset);

@@ -259,7 +259,7 @@ impl<D: Disk, A> Appender<D, A> {
         let base_timestamp = kept_us.unwrap_or(now_us.max(self.earliest_timestamp()));
         let (base_offset, message_count) = (self.watermarks.appended(), batch.message_count());
         let end = base_offset + u64::from(message_count);
-        let (header, bytes) = batch.stamp_fields(self.partition_id, base_offset, base_timestamp);
+        let (_, header, bytes) = batch.stamp(self.partition_id, base_offset, base_timestamp);
         let is_due = |marks: Watermarks, config: &LogConfig| {
             end - marks.written() >= config.messages_required_to_save.into()
         };

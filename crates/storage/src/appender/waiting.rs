@@ -3,8 +3,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use corelog_io::IoError;
-
 use crate::batch::{Ack, AdmittedBatch, Answer, Appended};
 use crate::error::AppendError;
 use crate::signal::Promise;
@@ -136,13 +134,6 @@ impl<A> Waiting<A> {
         self.written.is_empty() && self.durable.is_empty()
     }
 
-    /// Those who wait for a sync cannot have one now.
-    pub(crate) fn refuse_durable(&mut self, why: &Arc<IoError>, ready: &mut VecDeque<Ready<A>>) {
-        for (_, waiter) in self.durable.drain(..) {
-            ready.push_back(waiter.failed(AppendError::NoFile(Arc::clone(why))));
-        }
-    }
-
     /// Refuses those who wait for a sync of offsets above `end`.
     pub(crate) fn refuse_above(
         &mut self,
@@ -157,9 +148,7 @@ impl<A> Waiting<A> {
     /// Moves those who are satisfied to `ready`.
     pub(crate) fn reached(&mut self, written: u64, durable: u64, ready: &mut VecDeque<Ready<A>>) {
         for (queue, level) in [(&mut self.written, written), (&mut self.durable, durable)] {
-            while queue.front().is_some_and(|waiter| waiter.0 <= level)
-                && let Some((_, waiter)) = queue.pop_front()
-            {
+            while let Some((_, waiter)) = queue.pop_front_if(|waiter| waiter.0 <= level) {
                 ready.push_back(waiter.fine());
             }
         }

@@ -1,6 +1,6 @@
 //! When the durable mark is stored: at most 64 MiB or one second behind what is synced.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,8 +26,12 @@ const LAG_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The marker, and whether someone is storing it or about to. Whoever has the marker may also write
 /// index files: so no two tasks write one.
+#[derive(Default)]
 pub(super) struct Marks {
-    marker: RefCell<Held>,
+    /// `None` while a task has it.
+    marker: Cell<Option<Marker>>,
+    /// The partition is closed, so nothing more is stored.
+    is_ended: Cell<bool>,
     back: Rc<Signal>,
     stored: Cell<Mark>,
     /// A task waits for its time to store the mark.
@@ -40,41 +44,21 @@ pub(super) struct Marks {
     is_frozen: bool,
 }
 
-enum Held {
-    Here(Marker),
-    /// A task stores it.
-    Out,
-    /// The partition is closed: nothing more is stored.
-    Ended,
-}
-
 impl Marks {
     pub(super) fn new(marker: Marker, is_frozen: bool) -> Self {
-        Marks {
-            stored: Cell::new(marker.bounds().mark),
-            marker: RefCell::new(Held::Here(marker)),
-            back: Rc::default(),
-            timer: Cell::default(),
-            hurry: Cell::default(),
-            failed: Cell::default(),
-            is_frozen,
-        }
+        let stored = Cell::new(marker.bounds().mark);
+        Marks { stored, marker: Cell::new(Some(marker)), is_frozen, ..Marks::default() }
     }
 
     /// Takes the marker, waiting for whoever has it; `None` after the end.
     pub(super) async fn take(&self) -> Option<Taken<'_>> {
-        loop {
-            let back = self.back.wait();
-            let held = self.marker.replace(Held::Out);
-            match held {
-                Held::Here(marker) => return Some(Taken { marks: self, marker: Some(marker) }),
-                Held::Out => back.await,
-                Held::Ended => {
-                    self.marker.replace(Held::Ended);
-                    return None;
-                }
+        while !self.is_ended.get() {
+            match self.marker.take() {
+                Some(marker) => return Some(Taken { marks: self, marker }),
+                None => self.back.wait().await,
             }
         }
+        None
     }
 
     /// The mark as it is stored.
@@ -88,7 +72,7 @@ impl Marks {
     }
 
     pub(super) fn end(&self) {
-        self.marker.replace(Held::Ended);
+        self.is_ended.set(true);
         self.back.raise();
     }
 }
@@ -97,22 +81,14 @@ impl Marks {
 /// waits for it.
 pub(super) struct Taken<'a> {
     marks: &'a Marks,
-    marker: Option<Marker>,
-}
-
-impl Taken<'_> {
-    pub(super) fn marker(&mut self) -> &mut Marker {
-        self.marker.as_mut().expect("only the drop takes it")
-    }
+    pub(super) marker: Marker,
 }
 
 impl Drop for Taken<'_> {
     fn drop(&mut self) {
-        if let Some(marker) = self.marker.take() {
-            self.marks.stored.set(marker.bounds().mark);
-            self.marks.marker.replace(Held::Here(marker));
-            self.marks.back.raise();
-        }
+        self.marks.stored.set(self.marker.bounds().mark);
+        self.marks.marker.set(Some(std::mem::take(&mut self.marker)));
+        self.marks.back.raise();
     }
 }
 
@@ -155,8 +131,7 @@ pub(super) async fn rolled<P: Platform, A: Answer>(
     sealed: u64,
     index: &SparseIndex,
 ) {
-    let Some(taken) = inner.files.marks.take().await else { return };
-    save_sealed(&inner.files, sealed, index, true).await;
+    let Some(taken) = save_sealed(&inner.files, sealed, index, true).await else { return };
     let mark = inner.appender.borrow().durable();
     // The mark lags until the next sync tries again: that is always allowed.
     let _ = store(inner, taken, mark, false).await;
@@ -186,25 +161,21 @@ fn is_index_due<P: Platform, A: Answer>(inner: &Inner<P, A>) -> bool {
     inner.view.index.borrow().unsaved_entries() >= DRAIN_INDEX_ENTRIES
 }
 
-/// The index of a sealed segment was made again: stores it.
-pub(super) async fn reindexed<P: Platform>(log: &LogFiles<P>, sealed: u64, index: &SparseIndex) {
-    let Some(taken) = log.marks.take().await else { return };
-    save_sealed(log, sealed, index, false).await;
-    drop(taken);
-}
-
-/// Stores the index of a sealed segment. A hint: where it cannot be stored it is rebuilt.
-async fn save_sealed<P: Platform>(
-    log: &LogFiles<P>,
+/// Stores the index of a sealed segment, and returns the marker that it took for that. An index that
+/// cannot be stored is rebuilt later.
+pub(super) async fn save_sealed<'a, P: Platform>(
+    log: &'a LogFiles<P>,
     sealed: u64,
     index: &SparseIndex,
     durable: bool,
-) {
-    // It may have been trimmed away meanwhile: an index without its log would stay for good.
+) -> Option<Taken<'a>> {
+    let taken = log.marks.take().await?;
+    // An index without its log would stay for good, if a trim has removed that meanwhile.
     let is_kept = log.segments.borrow().first() <= sealed;
     if is_kept && let Some(write) = index.save(|len| log.shared.alloc(len)) {
         let _ = write_index(log, sealed, write, durable).await;
     }
+    Some(taken)
 }
 
 /// Stores the index and the mark for the last time, at `end`. After a fault there is no `end`: the durable
@@ -214,18 +185,12 @@ pub(super) async fn close<P: Platform, A: Answer>(
     end: Option<Mark>,
 ) -> Result<(), IoError> {
     let Some(taken) = inner.files.marks.take().await else { return Ok(()) };
-    let result = match end {
-        Some(end) => store(inner, taken, end, true).await,
-        None => {
-            let durable = inner.appender.borrow().durable();
-            let _ = store(inner, taken, durable, false).await;
-            Ok(())
-        }
-    };
+    let mark = end.unwrap_or(inner.appender.borrow().durable());
+    let result = store(inner, taken, mark, end.is_some()).await;
     if !inner.files.marks.is_frozen
         && !inner.files.marks.failed.get()
         && let Some(mut taken) = inner.files.marks.take().await
-        && let Err(error) = inner.files.dir.mirror(taken.marker()).await
+        && let Err(error) = inner.files.dir.mirror(&mut taken.marker).await
     {
         inner.shared.tell(&Notice::MarkLags(&error));
     }
@@ -251,7 +216,7 @@ async fn store_mark<P: Platform, A: Answer>(
     mark: Mark,
     is_flushed: bool,
 ) -> Result<(), IoError> {
-    let marker = taken.marker();
+    let marker = &mut taken.marker;
     let before = marker.bounds().mark;
     let ahead = (mark.next_offset, mark.segment, mark.position)
         > (before.next_offset, before.segment, before.position);

@@ -7,9 +7,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_format::{IndexEntry, Mark};
-use corelog_io::{Open, Platform};
+use corelog_io::Platform;
 
 use super::Partition;
+use super::files::LogFiles;
 use crate::batch::{Ack, Answer};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_at;
@@ -17,11 +18,8 @@ use crate::error::{CloseError, LogError, OpenError};
 use crate::recover::plan::change::Change;
 use crate::recover::{self, OpenReport};
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::Audit;
-use crate::segment::scanner::{ReadFault, Walker, expect_at};
+use crate::segment::audit::offsets_of;
 
-/// Bytes read at once between an index entry and the cut.
-const READ_BYTES: usize = 64 << 10;
 /// The highest offset that a bucket's manifest can hold.
 const OFFSET_MAX: u64 = u64::MAX / 2;
 
@@ -56,21 +54,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let visible = self.inner.view.visible.get().clamp(start, end);
         // Evicted batches were visible before the log was opened.
         let visible = visible.max(self.inner.files.local_start());
+        let skips_ahead = self.inner.shared.has_replicas() && offset > end;
         let plan = match cut {
             _ if offset < visible => return Err(LogError::Visible { offset, visible }),
             // Beyond the end it is like a trim, which the bucket's manifest can follow.
-            Cut::Reset(_) if self.inner.view.remote.is_some() && !self.skips_ahead(offset, end) => {
+            Cut::Reset(_) if self.inner.view.remote.is_some() && !skips_ahead => {
                 return Err(LogError::Tiered);
             }
             Cut::Reset(_) => Change::Reset(offset),
             Cut::Truncate(_) if offset == end => Change::Truncate(last),
             Cut::Truncate(_) if offset == start => Change::Truncate(empty_at(start, 0)),
-            Cut::Truncate(_) if offset < end => match self.mark_at(offset).await {
-                Err(LogError::Damaged { .. }) => {
-                    Change::TruncateDamaged { kept: self.sound_below(offset).await?, end: offset }
-                }
-                found => Change::Truncate(found?),
-            },
+            Cut::Truncate(_) if offset < end => self.inner.files.truncation(offset).await?,
             Cut::Truncate(_) => return Err(LogError::OutOfRange { offset, start, end }),
         };
         Ok(CutPlan { plan, _hold })
@@ -115,10 +109,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if self.inner.files.is_pinned() { Err(LogError::BackupRunning) } else { Ok(hold) }
     }
 
-    fn skips_ahead(&self, offset: u64, end: u64) -> bool {
-        self.inner.shared.has_replicas() && offset > end
-    }
-
     /// Closes this partition, carries out `plan` durably and returns the partition that replaces it.
     /// Not cancel-safe.
     ///
@@ -149,94 +139,57 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn is_replaced(&self) -> bool {
         self.inner.is_replaced.get()
     }
+}
 
-    /// The end of a log that stops at `offset`, which is above the start.
-    async fn mark_at(&self, offset: u64) -> Result<Mark, LogError> {
-        let begins_segment = self.inner.view.segments.borrow().holding(offset) == Some(offset);
-        match self.batch_ending_at(offset).await {
+impl<P: Platform> LogFiles<P> {
+    /// The change that ends the log at `offset`, which is above the start.
+    async fn truncation(&self, offset: u64) -> Result<Change, LogError> {
+        let holding = |offset| self.segments.borrow().holding(offset);
+        let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
+        let hint = match segment {
+            Some(sealed) if sealed < self.segments.borrow().active() => {
+                self.stored_index(sealed).await.and_then(|index| index.at_offset(offset - 1))
+            }
+            _ => self.index.borrow().at_offset(offset - 1),
+        };
+        Ok(match self.mark_at(offset, hint).await? {
             // The previous segment stays sealed.
-            Ok(mark) if begins_segment => Ok(Mark { segment: offset, position: 0, ..mark }),
-            Err(LogError::Damaged { .. }) if begins_segment => Ok(empty_at(offset, 0)),
-            found => found,
-        }
+            mark if begins_segment => {
+                Change::Truncate(empty_at(offset, mark.map_or(0, |it| it.last_timestamp)))
+            }
+            Some(mark) => Change::Truncate(mark),
+            None => Change::TruncateDamaged { kept: self.sound_below(offset).await?, end: offset },
+        })
     }
 
     /// The end of the last sound batch below `offset` in the file that should hold `offset - 1`.
     async fn sound_below(&self, offset: u64) -> Result<Option<Mark>, LogError> {
-        let inner = &self.inner;
-        let Some(segment) = inner.view.segments.borrow().holding(offset - 1) else {
-            return Ok(None);
-        };
-        let extent = inner.files.extent_of(segment);
-        let audit = async || {
-            inner.files.audit(IoClass::Repair, extent.clone(), inner.files.unpaced()).await
-        };
-        let audit = Audit::confirmed(segment..offset, audit).await?;
-        let audit = audit.ok_or_else(|| inner.files.unstable(segment))?;
+        let Some(segment) = self.segments.borrow().holding(offset - 1) else { return Ok(None) };
+        let audit = self.audit_twice(IoClass::Repair, self.extent_of(segment)).await?;
         let Some(run) = audit.runs.iter().rfind(|run| run.offsets.start < offset) else {
-            let path = inner.view.log_path(segment);
-            return match inner.shared.open(&path, Open::default()).await {
-                Err(error) if error.is_not_found() => Ok(None),
-                opened => Ok(opened.map(|_| Some(empty_at(segment, 0)))?),
-            };
+            return Ok(self.open_log(segment).await?.map(|_| empty_at(segment, 0)));
         };
-        let from = IndexEntry {
-            base_offset: run.offsets.start,
-            base_timestamp: 0,
-            position: run.positions.start,
-        };
-        let found = self.walk_to(segment, from, offset.min(run.offsets.end)).await?;
-        Ok(Some(found.ok_or_else(|| inner.files.unstable(segment))?))
-    }
-
-    async fn batch_ending_at(&self, offset: u64) -> Result<Mark, LogError> {
-        let inner = &self.inner;
-        let segment = inner.view.segments.borrow().holding(offset - 1);
-        let segment = segment.ok_or(LogError::Damaged { offset })?;
-        let is_active = segment == inner.view.segments.borrow().active();
-        let entry = if is_active {
-            inner.view.index.borrow().at_offset(offset - 1)
-        } else {
-            inner.files.stored_index(segment).await.and_then(|index| index.at_offset(offset - 1))
-        };
-        let origin = IndexEntry { base_offset: segment, base_timestamp: 0, position: 0 };
-        // If the index is wrong, the whole segment is walked.
-        for from in entry.into_iter().chain([origin]) {
-            if let Some(mark) = self.walk_to(segment, from, offset).await? {
-                return Ok(mark);
-            }
-        }
-        Err(LogError::Damaged { offset })
+        let (base_offset, position) = (run.offsets.start, run.positions.start);
+        let from = IndexEntry { base_offset, base_timestamp: 0, position };
+        let found = self.mark_at(offset.min(run.offsets.end), Some(from)).await?;
+        Ok(Some(found.ok_or_else(|| self.unstable(segment))?))
     }
 
     /// The end of the batch that ends at `offset`, if sound batches lead there.
-    async fn walk_to(
+    async fn mark_at(
         &self,
-        segment: u64,
-        from: IndexEntry,
         offset: u64,
+        hint: Option<IndexEntry>,
     ) -> Result<Option<Mark>, LogError> {
-        let inner = &self.inner;
-        let file = match inner.shared.open(&inner.view.log_path(segment), Open::default()).await {
-            Err(error) if error.is_not_found() => return Ok(None),
-            opened => Rc::new(opened?),
-        };
-        let expect = expect_at(inner.view.place.partition_id, from.base_offset);
-        let mut walker = Walker::new(file, from.position, u64::MAX, u64::MAX, expect, READ_BYTES);
-        loop {
-            let header = match walker.next().await {
-                Ok(Some(batch)) => batch.header,
-                Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error.into()),
-                Ok(None) | Err(_) => return Ok(None),
-            };
-            let (start, end) = (header.base_offset, header.end_offset().unwrap_or(u64::MAX));
-            if end > offset {
-                return Err(LogError::InsideBatch { offset, start, end });
+        let Some(segment) = self.segments.borrow().holding(offset - 1) else { return Ok(None) };
+        let Some(file) = self.open_log(segment).await? else { return Ok(None) };
+        let Some(last) = self.walk(&file, segment..offset, hint).await? else { return Ok(None) };
+        let (position, last_timestamp) = (last.position, last.batch.base_timestamp);
+        match offsets_of(&last.batch) {
+            Range { start, end } if end > offset => {
+                Err(LogError::InsideBatch { offset, start, end })
             }
-            if end == offset {
-                let (position, last_timestamp) = (walker.position(), header.base_timestamp);
-                return Ok(Some(Mark { segment, position, next_offset: offset, last_timestamp }));
-            }
+            _ => Ok(Some(Mark { segment, position, next_offset: offset, last_timestamp })),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use corelog_io::task::then;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::driver::Watch;
@@ -172,10 +173,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     pub(super) fn drain_apart(self: &Rc<Self>) {
-        let drained = drain(self);
-        self.spawn(async move {
-            let _ = drained.await;
-        });
+        self.spawn(then(drain(self), drop));
     }
 
     /// Lets the journal go of what is below the mark that is stored, at `next_offset`.
@@ -207,10 +205,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             sleep.await;
             let Some(inner) = weak.upgrade() else { return };
             inner.link().retry.set(None);
-            let drained = drain_or_retry(&inner, RETRY_AFTER[1].min(2 * after));
-            inner.spawn(async move {
-                let _ = drained.await;
-            });
+            inner.spawn(then(drain_or_retry(&inner, RETRY_AFTER[1].min(2 * after)), drop));
         });
     }
 }

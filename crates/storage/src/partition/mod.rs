@@ -54,7 +54,6 @@ use self::files::LogFiles;
 use self::publish::Tiering;
 use self::repair::Repairer;
 use self::retention::Blocked;
-use self::trim::Tasks;
 use crate::appender::Appender;
 use crate::appender::waiting::{Pending, Waiter};
 use crate::batch::{Ack, AdmittedBatch, Answer};
@@ -76,8 +75,9 @@ use crate::resources::tail_cache::Memory;
 use crate::resources::{FileOf, Shared};
 use crate::segment::set::{Segment, Segments};
 use crate::signal::{Promise, Signal};
-use crate::stats::{Now, PartitionStats};
+use crate::stats::PartitionStats;
 use crate::tier::remote::Remote;
+use crate::turns::Tasks;
 use crate::watermarks::Watermarks;
 
 /// One partition's log. Cheap to clone; local to its thread.
@@ -128,7 +128,7 @@ struct Inner<P: Platform, A: Answer> {
     is_replaced: Cell<bool>,
     /// Recovery after a restart could not sync the log, so any of it may have been acknowledged as durable.
     is_durable_end_unknown: Cell<bool>,
-    trims: Rc<Tasks>,
+    trims: Tasks,
     tiering: Option<Rc<Tiering<P>>>,
     /// Created on first use.
     repairer: OnceCell<Rc<Repairer<P>>>,
@@ -333,7 +333,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 full: Cell::new(false),
                 is_replaced: Cell::new(false),
                 is_durable_end_unknown: Cell::new(opened.unsynced_from.is_some()),
-                trims: Rc::default(),
+                trims: Tasks::default(),
                 tiering: Tiering::new(&files, shared_repairer, is_start_unknown),
                 repairer,
                 view,
@@ -362,9 +362,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// next turn where the call has sent a write, which goes first.
     pub fn append(&self, batch: AdmittedBatch, ack: Ack, answer: A) {
         if !batch.allows_incarnation(|| self.inner.view.place.incarnation) {
-            return self
-                .inner
-                .submit(Pending::Append { batch, ack, answer }, Some(AppendError::Replaced));
+            let request = Pending::Append { batch, ack, answer };
+            return self.inner.submit(request, Some(AppendError::Replaced));
         }
         if let Some(link) = self.inner.link.as_ref().filter(|_| self.inner.admits.get())
             && let Some(now_us) = self.inner.arrive(link, &batch, ack)
@@ -482,16 +481,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub fn stats(&self) -> PartitionStats {
         let inner = &self.inner;
         let appender = inner.appender.borrow();
-        let now = Now {
-            watermarks: appender.watermarks(),
+        PartitionStats {
             segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
-            condition: self.condition(),
             storage_full: inner.full.get(),
-            retention_hold: inner.blocked.hold(),
-        };
-        PartitionStats::new(now, inner.view.tally.read())
+            retention_hold: inner.blocked.hold.get(),
+            ..PartitionStats::new(appender.watermarks(), self.condition(), inner.view.tally.read())
+        }
     }
 }
 

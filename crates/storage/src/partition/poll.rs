@@ -10,7 +10,6 @@ use std::rc::Rc;
 use corelog_format::Mark;
 use corelog_io::{Clock, Disk, Platform};
 
-use super::files::missing_segment;
 use super::repair::local_batch;
 use super::{Inner, Partition};
 use crate::appender::Appender;
@@ -232,22 +231,16 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
         }
-        let (rule, resume) = match (self.policy.get().on_gap, &error) {
-            (rule, _) if rule == OnGap::Fail || reader == Reader::Replicator => return Err(error),
-            (
-                rule,
-                PollError::Corrupt { resume_offset, .. }
-                | PollError::Unreadable { resume_offset, .. },
-            ) => (rule, *resume_offset),
+        let Some((_, resume)) = self.files.damage(&error) else { return Err(error) };
+        let rule = match self.policy.get().on_gap {
+            rule if rule == OnGap::Fail || reader == Reader::Replicator => return Err(error),
             // A file that has vanished during this run may only be unmounted, so skipping it takes a decision.
-            (_, PollError::Io(why)) if let Some(segment) = missing_segment(why) => {
-                (OnGap::SkipRepaired, self.view.segments.borrow().after(segment))
-            }
-            _ => return Err(error),
+            _ if matches!(error, PollError::Io(_)) => OnGap::SkipRepaired,
+            rule => rule,
         };
         if self.files.gaps.resume(rule, wanted, resume, end).is_none() {
-            let _ =
-                repairer.learn_gap(wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1))).await;
+            let lost = wanted.unwrap_or(resume.unwrap_or(end).saturating_sub(1));
+            let _ = repairer.learn_gap(lost).await;
         }
         let mut resume = self.files.gaps.resume(rule, wanted, resume, end).ok_or(error)?;
         if self.files.gaps.is_new(resume) {

@@ -35,10 +35,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 false => ReopenError::NotPoisoned,
             });
         }
-        match self.close().await {
-            Err(CloseError::Closed) if !self.is_at_rest() => return Err(ReopenError::Closed),
-            // That it was closed after a fault is what is wanted here.
-            _ => {}
+        // `Poisoned` is the expected result. While another close is in flight, the files are still locked.
+        if matches!(self.close().await, Err(CloseError::Closed))
+            && self.inner.closing.borrow().is_some()
+        {
+            return Err(ReopenError::Closed);
         }
         let synced = self.inner.appender.borrow().durable();
         self.successor(Some(synced)).await.map_err(ReopenError::Open)
@@ -57,25 +58,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let journal = inner.link.as_ref().map(|link| link.journal.clone());
         let (partition, report) =
             Self::open_with(inner.shared.clone(), journal, place, config, synced).await?;
-        if let Some((new, old)) = partition.inner.tiering.as_ref().zip(inner.tiering.as_ref()) {
+        let new = &partition.inner;
+        if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit(old);
         }
-        partition
-            .inner
-            .is_durable_end_unknown
-            .update(|it| it && inner.is_durable_end_unknown.get());
+        new.is_durable_end_unknown.update(|it| it && inner.is_durable_end_unknown.get());
         partition.set_policy(inner.policy.get());
-        partition.inner.view.visible.set(inner.view.visible.get());
-        partition.inner.view.visible_start.set(inner.view.visible_start.get());
-        partition.inner.files.pin.replace(inner.files.pin.borrow().clone());
+        new.view.visible.set(inner.view.visible.get());
+        new.view.visible_start.set(inner.view.visible_start.get());
+        new.files.pin.replace(inner.files.pin.borrow().clone());
         if let Some(repairer) = inner.repairer.get() {
             partition.set_repair_source(repairer.source());
         }
         Ok((partition, report))
-    }
-
-    /// Closed, and nobody is about to: the files are let go.
-    fn is_at_rest(&self) -> bool {
-        self.inner.appender.borrow().is_closed() && self.inner.closing.borrow().is_none()
     }
 }

@@ -133,7 +133,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let begin = Start { opened, link, end, floor_us, condition };
             let partition =
                 Self::start(shared.clone(), place.clone(), config.clone(), begin, report).await;
-            let drained = drain(&partition.inner).await.map_err(|why| undrained(&place, &why));
+            let cause =
+                |why: AppendError| why.io().map_or_else(|| changed(&place), IoError::duplicate);
+            let drained = drain(&partition.inner).await.map_err(cause);
             let reached = match drained {
                 _ if run_end != end => None,
                 Ok(()) => Some(Reached::all(end)),
@@ -169,16 +171,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             self.inner
                 .record(|appender| appender.journal_reached(level, end.min(marks.appended())));
         }
-    }
-}
-
-fn undrained(place: &Place, error: &AppendError) -> IoError {
-    match error {
-        AppendError::StorageFull(error)
-        | AppendError::NoSegment(error)
-        | AppendError::NoFile(error) => error.duplicate(),
-        AppendError::Poisoned(fault) => fault.error.duplicate(),
-        _ => changed(place),
     }
 }
 

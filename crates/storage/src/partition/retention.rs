@@ -25,19 +25,11 @@ const REPORT_EVERY_US: u64 = 600_000_000;
 /// The hold that the last retention pass found, and when one was last reported.
 #[derive(Default)]
 pub(super) struct Blocked {
-    hold: Cell<Option<RetentionHold>>,
+    pub(super) hold: Cell<Option<RetentionHold>>,
     reported: Cell<Option<(ConsumerKey, u64)>>,
 }
 
 impl Blocked {
-    pub(super) fn hold(&self) -> Option<RetentionHold> {
-        self.hold.get()
-    }
-
-    pub(super) fn clear(&self) {
-        self.hold.set(None);
-    }
-
     /// Records `hold`. True if it is to be reported.
     fn record(&self, hold: RetentionHold, now_us: u64) -> bool {
         self.hold.set(Some(hold));
@@ -71,7 +63,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Applies `policy` from now on.
     pub fn set_policy(&self, policy: Policy) {
         self.inner.policy.set(policy);
-        self.inner.blocked.clear();
+        self.inner.blocked.hold.set(None);
     }
 
     /// Drops what `rule` lets go, oldest first, and what a trim does ([`Partition::trim`]): up to 16
@@ -100,10 +92,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 None => Ok(self.nothing_trimmed()),
             };
         }
-        match policy.ignore_consumers {
-            true => self.drop_unread(&due).await,
-            false => self.drop_read(&due).await,
-        }
+        self.delete(&due, !policy.ignore_consumers).await
     }
 
     /// Where the log would begin after `deletion`; `None` if it releases nothing. Deletes nothing.
@@ -148,7 +137,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 self.inner.shared.tell(&Notice::RetentionBlocked(hold));
             }
             Some(_) => {}
-            None => self.inner.blocked.clear(),
+            None => self.inner.blocked.hold.set(None),
         }
         sealed.truncate(count);
         sealed
@@ -192,11 +181,17 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         (end > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
     }
 
-    /// Drops `due` whoever has not read it, and reports the slowest consumer when it is overtaken.
-    async fn drop_unread(&self, due: &[SealedSegment]) -> Result<Trimmed, TrimError> {
+    /// Deletes `due`. Unless it `spares_unread`, it reports the slowest consumer that it overtakes.
+    async fn delete(
+        &self,
+        due: &[SealedSegment],
+        spares_unread: bool,
+    ) -> Result<Trimmed, TrimError> {
         let Some(last) = due.last() else { return Ok(self.nothing_trimmed()) };
-        let unread = self.watermarks().start()..last.end_offset;
-        self.trim(last.end_offset).await.inspect(|_| self.report_overtaken(unread))
+        let deleted = self.watermarks().start()..last.end_offset;
+        let trimmed = self.begin_trim(last.end_offset, spares_unread).await?;
+        (!spares_unread).then(|| self.report_overtaken(deleted));
+        Ok(trimmed)
     }
 
     /// Reports the slowest consumer whose next message was among the `deleted` ones.
@@ -214,7 +209,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// As [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
         let _running = self.inner.trims.begin();
-        self.drop_read(&self.oldest(count).await).await
+        self.delete(&self.oldest(count).await, true).await
     }
 
     async fn oldest(&self, count: u32) -> Vec<SealedSegment> {
@@ -261,13 +256,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
         }
         by_end
-    }
-
-    async fn drop_read(&self, due: &[SealedSegment]) -> Result<Trimmed, TrimError> {
-        match due.last() {
-            Some(last) => self.trim_read(last.end_offset).await,
-            None => Ok(self.nothing_trimmed()),
-        }
     }
 
     fn nothing_trimmed(&self) -> Trimmed {

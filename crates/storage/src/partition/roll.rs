@@ -136,12 +136,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
         }
         None => close_in_order(inner).await.and(offsets.map_err(CloseError::from)),
     };
-    if let Some(
-        AppendError::StorageFull(error)
-        | AppendError::NoFile(error)
-        | AppendError::NoSegment(error),
-    ) = inner.appender.borrow().drain_failure()
-    {
+    if let Some(error) = inner.appender.borrow().drain_failure().and_then(AppendError::io) {
         // The rest of the backlog stays in the journal.
         result = result.and(Err(error.duplicate().into()));
     }

@@ -1,6 +1,6 @@
 //! Verifies both copies of one segment at a limited rate, and has any damage repaired.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -59,9 +59,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let next = match inner.files.segment_of(offset) {
             Some(segment) => scrub.local(segment).await,
             None => {
-                let remote = inner.view.remote.as_ref().filter(|_| inner.tiering.is_some());
-                let end =
-                    remote.and_then(|remote| Some(remote.known.borrow().from(offset).first()?.end));
+                let known = inner.view.bucket().map(|(_, remote)| remote.known.borrow());
+                let end = known.and_then(|known| Some(known.from(offset).first()?.end));
                 Some(end.unwrap_or(u64::MAX).min(inner.files.local_start()))
             }
         };
@@ -77,7 +76,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if next.is_none() && inner.view.status.holds(Condition::DirectoryLost) {
             scrub.found(false);
         }
-        Ok(Scrubbed { next, ..scrub.result.get() })
+        Ok(Scrubbed { next, ..scrub.result.take() })
     }
 }
 
@@ -87,12 +86,12 @@ struct Scrub<'a, P: Platform, A: Answer> {
     bytes_per_second: u64,
     /// The pause that is due.
     owed: Cell<Duration>,
-    result: Cell<Scrubbed>,
+    result: RefCell<Scrubbed>,
 }
 
 impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     async fn pace(&self, bytes: u64) -> Result<(), IoError> {
-        self.result.update(|result| Scrubbed { bytes: result.bytes + bytes, ..result });
+        self.result.borrow_mut().bytes += bytes;
         self.pause(bytes).await
     }
 
@@ -109,19 +108,15 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     }
 
     fn found(&self, is_repaired: bool) {
-        let (result, repaired) = (self.result.get(), u64::from(is_repaired));
-        self.result.set(Scrubbed {
-            damaged: result.damaged + 1,
-            repaired: result.repaired + repaired,
-            ..result
-        });
+        self.result.borrow_mut().damaged += 1;
+        self.result.borrow_mut().repaired += u64::from(is_repaired);
     }
 
     fn checked(&self, outcome: Result<(), TierError>) {
         if let Some(error) =
             outcome.err().filter(|_| self.inner.view.status.allows(Operation::LongRead))
         {
-            self.result.update(|result| Scrubbed { unchecked: result.unchecked + 1, ..result });
+            self.result.borrow_mut().unchecked += 1;
             self.inner.shared.tell(&Notice::ScrubFailed(&error));
         }
     }
@@ -129,15 +124,11 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     /// Returns the end of `segment`, unless it is active.
     async fn local(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.extent_of(segment);
-        self.checked(self.file(segment).await);
-        (bytes == u64::MAX).then_some(offsets.end)
-    }
-
-    async fn file(&self, segment: u64) -> Result<(), TierError> {
-        if self.repairer.verify(segment, &async |len| self.pace(len).await).await? {
-            self.found(self.repairer.await_attempt(segment).await);
+        match self.repairer.verify(segment, &async |len| self.pace(len).await).await {
+            Ok(true) => self.found(self.repairer.await_attempt(segment).await),
+            verified => self.checked(verified.map(drop).map_err(TierError::from)),
         }
-        Ok(())
+        (bytes == u64::MAX).then_some(offsets.end)
     }
 
     /// Checks the published segments that begin within `offsets`.
@@ -195,7 +186,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             return Ok(());
         };
         if let Ok(Found::None | Found::Damaged) = inner.files.dir.load_manifest().await {
-            let marker = taken.marker();
+            let marker = &mut taken.marker;
             inner.files.dir.commit(marker, marker.bounds()).await?;
             self.found(true);
         }

@@ -1,10 +1,11 @@
 //! What a retention rule needs to know about each sealed segment: where it begins, how long it is,
 //! how old its last batch is.
 
+use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_format::IndexEntry;
-use corelog_io::{Disk, File, IoError, Open, Platform};
+use corelog_format::{BatchHeader, IndexEntry};
+use corelog_io::{File, IoError, Open, Platform};
 
 use super::Partition;
 use super::files::LogFiles;
@@ -52,6 +53,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     }
 }
 
+/// The batch at which a walk has reached its offset.
+pub(super) struct Reached {
+    pub(super) batch: BatchHeader,
+    /// The position after it.
+    pub(super) position: u64,
+    /// The latest timestamp on the way. Another server's timestamps may go back.
+    latest_us: u64,
+}
+
 impl<P: Platform> LogFiles<P> {
     /// The sealed segments that have local files.
     pub(super) async fn local_segments(&self) -> Vec<SealedSegment> {
@@ -62,7 +72,7 @@ impl<P: Platform> LogFiles<P> {
             let known = self.segments.borrow().facts(first_offset);
             let (bytes, last_timestamp) = match known {
                 Some(facts) => (Some(facts.bytes), Some(facts.last_timestamp)),
-                None => look(self, first_offset, end_offset).await.unwrap_or((None, None)),
+                None => self.measure(first_offset, end_offset).await.unwrap_or((None, None)),
             };
             // It may have been trimmed away while others were looked at.
             if first_offset < self.segments.borrow().first() {
@@ -78,51 +88,55 @@ impl<P: Platform> LogFiles<P> {
         }
         sealed
     }
-}
 
-/// A new handle of a segment's log, and the file's length. Only a sealed segment ends there.
-pub(super) async fn open_log<P: Platform>(
-    log: &LogFiles<P>,
-    segment: u64,
-) -> Result<(Rc<FileOf<P>>, u64), IoError> {
-    let file = log.shared.platform().disk().open(&log.log_path(segment), Open::default()).await?;
-    let len = file.len().await?;
-    Ok((Rc::new(file), len))
-}
+    /// A new handle of a segment's log and the file's length, unless the file is missing.
+    pub(super) async fn open_log(
+        &self,
+        segment: u64,
+    ) -> Result<Option<(Rc<FileOf<P>>, u64)>, IoError> {
+        let file = match self.shared.open(&self.log_path(segment), Open::default()).await {
+            Err(error) if error.is_not_found() => return Ok(None),
+            opened => Rc::new(opened?),
+        };
+        Ok(Some((Rc::clone(&file), file.len().await?)))
+    }
 
-/// Length and last time of a segment from its files. No time where its end is damaged.
-async fn look<P: Platform>(
-    log: &LogFiles<P>,
-    first: u64,
-    end: u64,
-) -> Result<(Option<u64>, Option<u64>), IoError> {
-    let (file, len) = match open_log(log, first).await {
-        Err(error) if error.is_not_found() && log.bucket().is_some() => {
-            return Ok((Some(0), None));
-        }
-        opened => opened?,
-    };
-    let index = log.stored_index(first).await;
-    let origin = IndexEntry { base_offset: first, base_timestamp: 0, position: 0 };
-    let last = index.and_then(|index| index.entries().last().copied());
-    // The index may lie: then the whole segment is walked.
-    for from in last.into_iter().chain([origin]) {
-        let expect = expect_at(log.place.partition_id, from.base_offset);
-        let mut walker = Walker::new(Rc::clone(&file), from.position, len, len, expect, READ_BYTES);
-        let mut youngest = 0;
-        loop {
-            match walker.next().await {
-                Ok(Some(batch)) => {
-                    // Files of the reference server may hold time that went back.
-                    youngest = youngest.max(batch.header.base_timestamp);
-                    if batch.header.end_offset() == Some(end) {
-                        return Ok((Some(len), Some(youngest)));
-                    }
+    /// The length and the last timestamp of a sealed file. It has no timestamp if its end is damaged.
+    async fn measure(&self, first: u64, end: u64) -> Result<(Option<u64>, Option<u64>), IoError> {
+        let Some(file) = self.open_log(first).await? else {
+            return Ok((self.bucket().map(|_| 0), None));
+        };
+        let hint = self.stored_index(first).await.and_then(|index| index.entries().last().copied());
+        let reached = self.walk(&file, first..end, hint).await?;
+        let last = reached.filter(|it| it.batch.end_offset() == Some(end));
+        Ok((Some(file.1), last.map(|it| it.latest_us)))
+    }
+
+    /// Follows sound batches to the end of `offsets`, in the file that begins with them. It starts at
+    /// `hint`, and again at the beginning if that is wrong.
+    pub(super) async fn walk(
+        &self,
+        (file, len): &(Rc<FileOf<P>>, u64),
+        offsets: Range<u64>,
+        hint: Option<IndexEntry>,
+    ) -> Result<Option<Reached>, IoError> {
+        let hint =
+            hint.filter(|it| it.base_offset < offsets.end).map(|it| (it.base_offset, it.position));
+        for (offset, at) in hint.into_iter().chain([(offsets.start, 0)]) {
+            let (expect, mut latest_us) = (expect_at(self.place.partition_id, offset), 0);
+            let mut walker = Walker::new(Rc::clone(file), at, *len, *len, expect, READ_BYTES);
+            loop {
+                let batch = match walker.next().await {
+                    Ok(Some(found)) => found.header,
+                    Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
+                    Ok(None) | Err(_) => break,
+                };
+                latest_us = latest_us.max(batch.base_timestamp);
+                if batch.end_offset().is_none_or(|end| end >= offsets.end) {
+                    return Ok(Some(Reached { batch, position: walker.position(), latest_us }));
                 }
-                Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
-                Ok(None) | Err(_) => break,
             }
         }
+        Ok(None)
     }
-    Ok((Some(len), None))
 }

@@ -17,7 +17,7 @@ use super::{Inner, Partition, checkpoint};
 use crate::batch::{Ack, Answer};
 use crate::condition::Operation;
 use crate::consumers::CONSUMERS_FILE;
-use crate::dir::manifest::MANIFEST_FILE;
+use crate::dir::manifest::{MANIFEST_FILE, empty_at};
 use crate::error::{AppendError, LogError};
 use crate::journal::backlog::Entry;
 
@@ -45,19 +45,14 @@ impl Snapshot {
     /// the consumer groups in `groups` keep their offsets.
     pub fn restored_files(mut remote: RemoteManifest, groups: &[u32]) -> Vec<(String, Vec<u8>)> {
         let (end, last_timestamp) = (remote.end(), remote.last_timestamp);
-        let mark = Mark { segment: end, position: 0, next_offset: end, last_timestamp };
-        let incarnation = remote.incarnation;
+        let (incarnation, mark) = (remote.incarnation, empty_at(end, last_timestamp));
         let lowered = |entry: OffsetEntry| {
             Some(OffsetEntry { offset: entry.offset.min(end.checked_sub(1)?), ..entry })
         };
+        let manifest =
+            Manifest { sequence: 0, incarnation, first_offset: end, adopted_end: 0, mark };
         let snapshot = Snapshot {
-            manifest: Manifest {
-                sequence: 0,
-                incarnation,
-                first_offset: end,
-                adopted_end: 0,
-                mark,
-            },
+            manifest,
             log_start: remote.start,
             visible_start: 0,
             journaled: Vec::new(),
@@ -185,13 +180,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 Err(error) => inner.journaled(mark.next_offset, end).ok_or(error)?,
             };
             let log_start = inner.appender.borrow().watermarks().start();
-            let remote = inner.view.remote.as_ref();
-            let first_offset = remote.map_or(log_start, |remote| remote.local_start.get());
-            let remote = remote.map(|remote| remote.known.borrow().clone());
+            let remote = inner.view.remote.as_ref().map(|remote| remote.known.borrow().clone());
             let manifest = Manifest {
                 sequence: 0,
                 incarnation: inner.view.place.incarnation,
-                first_offset,
+                first_offset: inner.files.local_start(),
                 adopted_end: inner.view.foreign.end(),
                 mark,
             };

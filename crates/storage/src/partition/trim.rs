@@ -14,8 +14,6 @@
 //! written beside it, two trims follow each other, and a close waits until the last file is removed,
 //! since names may be used again in the next life.
 
-use std::cell::Cell;
-use std::future::Future;
 use std::rc::Rc;
 
 use corelog_io::Platform;
@@ -28,7 +26,7 @@ use crate::consumers::StoresOffsets;
 use crate::dir::manifest::Bounds;
 use crate::error::{AppendError, TrimError};
 use crate::notice::Notice;
-use crate::signal::{Promise, Signal};
+use crate::signal::Promise;
 
 /// The result of deleting a log's oldest segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,91 +50,43 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// After [`TrimError::Manifest`] nothing was removed, and the partition goes on. After
     /// [`TrimError::Remove`] the start has moved, and the next opening removes what is left.
     pub fn trim(&self, up_to: u64) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
-        self.begin_trim(up_to, Spare::Nothing)
+        self.begin_trim(up_to, false)
     }
 
-    /// [`Partition::trim`], but what somebody who stores offsets has not read stays.
-    pub(super) fn trim_read(
+    /// With `spares_unread`, it keeps the messages above the lowest stored offset.
+    pub(super) fn begin_trim(
         &self,
         up_to: u64,
-    ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
-        self.begin_trim(up_to, Spare::Unread)
-    }
-
-    fn begin_trim(
-        &self,
-        up_to: u64,
-        spare: Spare,
+        spares_unread: bool,
     ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         let (promise, done) = Promise::new();
         let inner = Rc::clone(&self.inner);
         let running = inner.trims.begin();
         self.inner.spawn(async move {
-            promise.give(trim(&inner, up_to, spare).await);
+            promise.give(trim(&inner, up_to, spares_unread).await);
             drop(running);
         });
         async move { done.await.unwrap_or(Err(TrimError::Closed)) }
     }
 }
 
-/// Counts tasks that have not ended, such as trims, so that a cut or a close can wait for them.
-#[derive(Default)]
-pub(super) struct Tasks {
-    running: Cell<usize>,
-    ended: Rc<Signal>,
-}
-
-/// One task, until this is dropped.
-pub(super) struct Running(Rc<Tasks>);
-
-impl Tasks {
-    pub(super) fn begin(self: &Rc<Self>) -> Running {
-        self.running.update(|count| count + 1);
-        Running(Rc::clone(self))
-    }
-
-    pub(super) async fn idle(&self) {
-        while self.running.get() > 0 {
-            self.ended.wait().await;
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.0.running.update(|count| count - 1);
-        self.0.ended.raise();
-    }
-}
-
-/// What stays although it lies below.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Spare {
-    Nothing,
-    /// Messages above the lowest offset that a consumer or group has stored.
-    Unread,
-}
-
 async fn trim<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     up_to: u64,
-    spare: Spare,
+    spares_unread: bool,
 ) -> Result<Trimmed, TrimError> {
-    let spares = spare == Spare::Unread && !canary::is(Canary::IgnoredBarrier);
+    let spares = spares_unread && !canary::is(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
-    if spares {
-        let up_to = up_to.min(read_to(inner.consumers.lowest()));
-        if first_kept(inner, up_to).is_some() {
-            // A crash must not take back what lets them go.
-            inner.offsets_stored().await;
-        }
+    if spares && first_kept(inner, up_to.min(read_to(inner.consumers.lowest()))).is_some() {
+        // A crash must not undo the offsets that release the segments.
+        inner.offsets_stored().await;
     }
     let mut taken = inner.files.marks.take().await;
     if let Err(AppendError::Poisoned(fault)) = inner.check(Operation::Trim) {
         return Err(TrimError::Poisoned(fault));
     }
     // A close waits for a trim that has got the marker.
-    let marker = taken.as_mut().ok_or(TrimError::Closed)?.marker();
+    let marker = &mut taken.as_mut().ok_or(TrimError::Closed)?.marker;
     // A consumer may have stored a lower offset while this waited for the marker.
     let up_to = up_to.min(read_to(inner.consumers.lowest_for_good().filter(|_| spares)));
     let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
@@ -151,12 +101,8 @@ async fn trim<P: Platform, A: Answer>(
             inner.view.segments.borrow().all().take_while(|s| *s < first).collect();
         let _ = inner.files.dir.remove_segments(&early).await;
     }
-    let stored = inner
-        .files
-        .dir
-        .commit(marker, Bounds { mark: durable, ..marker.bounds() }.starting_at(first))
-        .await;
-    stored.map_err(TrimError::Manifest)?;
+    let bounds = Bounds { mark: durable, ..marker.bounds() }.starting_at(first);
+    inner.files.dir.commit(marker, bounds).await.map_err(TrimError::Manifest)?;
     inner.record(|appender| appender.trimmed(first));
     let before = inner.segment_count();
     let dropped = inner.files.forget_below(first);

@@ -17,14 +17,14 @@ pub(crate) struct LocalSegment {
 }
 
 /// The local files of a log.
-pub(crate) struct LocalLog<'a> {
-    pub(crate) sealed: &'a [LocalSegment],
+pub(crate) struct LocalLog {
+    pub(crate) sealed: Vec<LocalSegment>,
     /// The first offset of the active segment.
     pub(crate) active: u64,
-    pub(crate) forks: &'a [Fork],
+    pub(crate) forks: Vec<Fork>,
 }
 
-impl LocalLog<'_> {
+impl LocalLog {
     pub(crate) fn holding(&self, offset: u64) -> Option<&LocalSegment> {
         let file = self.sealed.get(self.sealed.partition_point(|file| file.end <= offset));
         file.filter(|file| file.base <= offset)
@@ -71,7 +71,7 @@ pub(crate) fn union(stored: &RemoteManifest, known: &RemoteManifest) -> Vec<Remo
 pub(crate) fn merge(
     stored: &RemoteManifest,
     known: &RemoteManifest,
-    local: &LocalLog<'_>,
+    local: &LocalLog,
 ) -> Result<Vec<RemoteSegment>, u64> {
     let first = local.sealed.first().map_or(local.active, |first| first.base);
     if stored.is_ended || stored.start > first {
@@ -124,7 +124,8 @@ mod tests {
     }
 
     fn merged(stored: &[u64], known: &[u64], sealed: &[LocalSegment]) -> Result<Vec<u64>, u64> {
-        let local = LocalLog { sealed, active: sealed.last().unwrap().end, forks: &[] };
+        let local =
+            LocalLog { sealed: sealed.into(), active: sealed.last().unwrap().end, forks: vec![] };
         let merged = merge(&manifest(stored), &manifest(known), &local)?;
         Ok(merged.iter().map(|segment| segment.base).collect())
     }
@@ -145,7 +146,7 @@ mod tests {
         let other = LocalSegment { last_timestamp: Some(77), ..file(10) };
         assert_eq!(merged(&[0, 10], &[0], &[other]), Err(10));
         assert_eq!(merged(&[0, 10], &[], &[file(0)]), Err(10));
-        let local = LocalLog { sealed: &[file(0)], active: 10, forks: &[] };
+        let local = LocalLog { sealed: vec![file(0)], active: 10, forks: vec![] };
         let trimmed = RemoteManifest { start: 10, ..manifest(&[]) };
         assert_eq!(merge(&trimmed, &manifest(&[]), &local), Err(0));
     }

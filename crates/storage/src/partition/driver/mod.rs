@@ -118,7 +118,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Gives the answers that are due, each taken when its turn has come: one that panics takes none
     /// with it.
     pub(super) fn answer(self: &Rc<Self>) {
-        let _giving = Giving::new(self);
+        let _giving = Giving(self);
         loop {
             let next = self.appender.borrow_mut().ready.pop_front();
             let Some(answer) = next else { return };
@@ -208,7 +208,6 @@ impl<P: Platform, A: Answer> Inner<P, A> {
 
     fn run(self: &Rc<Self>, action: Action<BytesOf<P>>) {
         let inner = Rc::clone(self);
-        let clock = self.shared.platform().clock();
         match action {
             Action::Write { id, bytes, at, request } => self.write(id, bytes, at, request),
             Action::Journal(batch, urgency) => self.journal(batch, urgency),
@@ -233,38 +232,34 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             }
             Action::Close => {
                 self.set_condition(Condition::Closed, true);
-                let closing = Closing::new(inner);
+                let closing = Closing(inner);
                 self.spawn(async move {
-                    let result = super::roll::close(closing.partition()).await;
-                    closing.ended(result);
+                    let result = super::roll::close(&closing.0).await;
+                    if let Some(promise) = closing.0.closing.take() {
+                        promise.give(result);
+                    }
                 });
             }
             Action::Regroup => {
                 self.spawn_step(Appender::regrouped, async move {
                     inner.answer();
                     inner.shared.platform().spawn().yield_now().await;
-                    inner.appender.borrow_mut().regrouped();
-                    inner.pump();
+                    inner.drive(Appender::regrouped);
                 });
             }
-            Action::FlushTimer => {
-                let sleep = clock.sleep(self.config.flush_after);
-                self.spawn(async move {
-                    sleep.await;
-                    inner.appender.borrow_mut().flush_due();
-                    inner.pump();
-                });
-            }
+            Action::FlushTimer => self.after(self.config.flush_after, Appender::flush_due),
             Action::Retry => {
                 self.view.tally.add(|c| &c.stalls, 1);
-                let sleep = clock.sleep(RETRY_AFTER);
-                self.spawn(async move {
-                    sleep.await;
-                    inner.appender.borrow_mut().retry();
-                    inner.pump();
-                });
+                self.after(RETRY_AFTER, Appender::retry);
             }
         }
+    }
+
+    fn after(self: &Rc<Self>, delay: Duration, change: fn(&mut Appender<P::Disk, A>)) {
+        let inner = Rc::clone(self);
+        self.spawn(then(self.shared.platform().clock().sleep(delay), move |()| {
+            inner.drive(change)
+        }));
     }
 
     fn write(self: &Rc<Self>, id: u64, bytes: BytesOf<P>, at: u64, request: Request) {
@@ -325,16 +320,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             true => Ok(()),
             false => file.sync().await,
         };
+        self.appender.borrow_mut().synced(synced.is_ok().then_some(mark));
         match synced {
-            Ok(()) => {
-                self.appender.borrow_mut().synced(Some(mark));
-                super::checkpoint::durable_moved(self);
-            }
-            // A failed sync may have dropped what it was to keep: it is never tried again.
-            Err(error) => {
-                self.appender.borrow_mut().synced(None);
-                self.poison(error);
-            }
+            Ok(()) => super::checkpoint::durable_moved(self),
+            // A failed sync may have dropped the data, so it is never retried.
+            Err(error) => self.poison(error),
         }
         self.pump();
     }

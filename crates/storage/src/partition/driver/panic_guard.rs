@@ -8,7 +8,6 @@ use corelog_io::{IoError, IoOp, Platform};
 use super::Inner;
 use crate::appender::Appender;
 use crate::batch::Answer;
-use crate::error::CloseError;
 
 /// Poisons the partition when it is dropped by a panic.
 pub(in crate::partition) struct Watch<P: Platform, A: Answer> {
@@ -47,54 +46,24 @@ impl<P: Platform, A: Answer> Drop for Watch<P, A> {
 
 /// A close that is under way. Dropped by a panic it lets the files go, and whoever waits for the close
 /// is not left waiting.
-pub(in crate::partition) struct Closing<P: Platform, A: Answer> {
-    inner: Rc<Inner<P, A>>,
-}
-
-impl<P: Platform, A: Answer> Closing<P, A> {
-    pub(in crate::partition) fn new(inner: Rc<Inner<P, A>>) -> Self {
-        Closing { inner }
-    }
-
-    pub(in crate::partition) fn partition(&self) -> &Rc<Inner<P, A>> {
-        &self.inner
-    }
-
-    /// It came to this end.
-    pub(in crate::partition) fn ended(self, result: Result<(), CloseError>) {
-        let promise = self.inner.closing.borrow_mut().take();
-        if let Some(promise) = promise {
-            promise.give(result);
-        }
-    }
-}
+pub(super) struct Closing<P: Platform, A: Answer>(pub(super) Rc<Inner<P, A>>);
 
 impl<P: Platform, A: Answer> Drop for Closing<P, A> {
     fn drop(&mut self) {
-        let promise = self.inner.closing.borrow_mut().take();
-        if promise.is_some() {
-            let file = self.inner.file.borrow_mut().take();
-            drop(file);
-            self.inner.view.life.end();
+        if let Some(_promise) = self.0.closing.take() {
+            drop(self.0.file.take());
+            self.0.view.life.end();
         }
     }
 }
 
 /// Sees that what is due is given where an answer panics.
-pub(in crate::partition) struct Giving<'a, P: Platform, A: Answer> {
-    inner: &'a Rc<Inner<P, A>>,
-}
-
-impl<'a, P: Platform, A: Answer> Giving<'a, P, A> {
-    pub(in crate::partition) fn new(inner: &'a Rc<Inner<P, A>>) -> Self {
-        Giving { inner }
-    }
-}
+pub(super) struct Giving<'a, P: Platform, A: Answer>(pub(super) &'a Rc<Inner<P, A>>);
 
 impl<P: Platform, A: Answer> Drop for Giving<'_, P, A> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.inner.pump_apart();
+            self.0.pump_apart();
         }
     }
 }

@@ -82,7 +82,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let stamped_us = stamped.entry.base_timestamp;
         self.journal(stamped, urgency);
         if let Some(ready) = ready {
-            let _giving = Giving::new(self);
+            let _giving = Giving(self);
             ready.give();
         }
         self.check_lead(stamped_us, now_us);

@@ -9,8 +9,7 @@ use corelog_io::{IoError, IoOp, Platform};
 
 use super::LogFiles;
 use crate::condition::Operation;
-use crate::error::newer_format;
-use crate::partition::sealed::open_log;
+use crate::error::{PollError, newer_format};
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
 use crate::segment::index::{self, SparseIndex};
@@ -43,9 +42,8 @@ impl<P: Platform> LogFiles<P> {
         pace: impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<Audit, IoError> {
         let hints = self.stored_index(offsets.start).await.unwrap_or_default();
-        let (file, len) = match open_log(self, offsets.start).await {
-            Err(error) if error.is_not_found() => return Ok(Audit::default()),
-            opened => opened?,
+        let Some((file, len)) = self.open_log(offsets.start).await? else {
+            return Ok(Audit::default());
         };
         let path = self.log_path(offsets.start);
         let extent = (offsets, bytes.min(len));
@@ -103,14 +101,23 @@ impl<P: Platform> LogFiles<P> {
         IoError::new(IoOp::Read, self.log_path(segment), why)
     }
 
+    /// If a poll's `error` reports damage or a missing file: the segment, and the offset after the damage.
+    pub(crate) fn damage(&self, error: &PollError) -> Option<(u64, Option<u64>)> {
+        match *error {
+            PollError::Corrupt { segment, resume_offset, .. }
+            | PollError::Unreadable { segment, resume_offset, .. } => {
+                Some((segment, resume_offset))
+            }
+            PollError::Io(ref error) if error.is_not_found() => {
+                let (segment, _) = parse_file_name(error.path.file_name()?.to_str()?)?;
+                Some((segment, self.segments.borrow().after(segment)))
+            }
+            _ => None,
+        }
+    }
+
     /// True if the sealed files hold all of `offsets`.
     pub(crate) async fn is_sound(&self, offsets: Range<u64>) -> Result<bool, IoError> {
         Ok(self.audit_offsets(offsets.clone()).await?.lost(offsets).next().is_none())
     }
-}
-
-/// The first offset of the segment whose file `error` reports as missing.
-pub(crate) fn missing_segment(error: &IoError) -> Option<u64> {
-    let (segment, _) = parse_file_name(error.path.file_name()?.to_str()?)?;
-    error.is_not_found().then_some(segment)
 }

@@ -3,8 +3,6 @@
 mod audit;
 mod forks;
 
-pub(super) use audit::missing_segment;
-
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::ops::Deref;

@@ -37,8 +37,8 @@ impl<P: Platform> Tiering<P> {
             log.marks.take().await.filter(|_| log.may_maintain()).ok_or(TierError::Closed)?;
         let copied = self.store_copy().await;
         if let Some(local_start) = self.evictable(self.state().cleared_end) {
-            let bounds = Bounds { local_start, mark: log.end.durable(), ..taken.marker().bounds() };
-            log.dir.commit(taken.marker(), bounds).await?;
+            let bounds = Bounds { local_start, mark: log.end.durable(), ..taken.marker.bounds() };
+            log.dir.commit(&mut taken.marker, bounds).await?;
             self.remote.local_start.set(local_start);
             let evicted = log.forget_below(local_start);
             self.repairer.forget_removed();

@@ -53,18 +53,13 @@ impl<P: Platform> Round<'_, P> {
         }
         if self.tiering.state().is_start_unknown {
             let first = merged.first().map(|first| if is_lost { first.base } else { stored.start });
-            self.learn_start(marker.marker(), first).await?;
+            self.learn_start(&mut marker.marker, first).await?;
         }
         let start = remote.known.borrow().start;
         let end = merged.last().map_or(start.max(stored.start), |last| last.end);
         let inherited = tier.ownership.is_provisional().then(|| {
-            stored
-                .segments
-                .iter()
-                .copied()
-                .take_while(|s| s.end <= start)
-                .chain(merged.iter().copied())
-                .collect()
+            let trimmed = stored.segments.iter().take_while(|s| s.end <= start);
+            trimmed.chain(&merged).copied().collect()
         });
         let is_outdated = is_lost || is_lowered || *inherited.as_ref().unwrap_or(&merged) != listed;
         self.state.pending.retain(|pending| pending.base >= end);
@@ -104,7 +99,7 @@ impl<P: Platform> Round<'_, P> {
     /// The segments that count as published. The caller holds the marker.
     async fn merged(&self, stored: &RemoteManifest) -> Result<Vec<RemoteSegment>, TierError> {
         let (log, remote) = (self.log, self.remote);
-        let (sealed, forks) = (self.local_segments().await, log.forks());
+        let local = self.local_log().await;
         if self.generation.is_none() {
             let (known, first) = (remote.known.borrow(), log.segments.borrow().first());
             let mut merged = union(stored, &known);
@@ -121,11 +116,9 @@ impl<P: Platform> Round<'_, P> {
             return is_complete.then_some(merged).ok_or(lost);
         }
         // A failed read is no evidence about a file.
-        if let Some(file) = sealed.iter().find(|file| file.bytes.is_none()) {
+        if let Some(file) = local.sealed.iter().find(|file| file.bytes.is_none()) {
             return Err(unmeasured(&log.log_path(file.base)));
         }
-        let local =
-            LocalLog { sealed: &sealed, active: log.segments.borrow().active(), forks: &forks };
         let merged = merge(stored, &remote.known.borrow(), &local);
         if log.shared.has_replicas() && (merged.is_ok() || self.is_same_history(stored).await?) {
             // Published batches are committed, whatever has become of the files since.
@@ -191,7 +184,7 @@ impl<P: Platform> Round<'_, P> {
         Ok(())
     }
 
-    pub(super) async fn local_segments(&self) -> Vec<LocalSegment> {
+    pub(super) async fn local_log(&self) -> LocalLog {
         let (view, mut sealed) = (&self.log.view, self.log.local_segments().await);
         // A segment may have been sealed meanwhile.
         while sealed.last().is_some_and(|last| last.end_offset < view.segments.borrow().active()) {
@@ -209,10 +202,8 @@ impl<P: Platform> Round<'_, P> {
                 is_cut_short: facts.is_none() && sealed.bytes.is_some(),
             }
         };
-        sealed
-            .iter()
-            .filter(|sealed| sealed.first_offset >= segments.first())
-            .map(describe)
-            .collect()
+        sealed.retain(|sealed| sealed.first_offset >= segments.first());
+        let sealed = sealed.iter().map(describe).collect();
+        LocalLog { sealed, active: segments.active(), forks: self.log.forks() }
     }
 }

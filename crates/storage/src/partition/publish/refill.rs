@@ -217,9 +217,6 @@ impl<P: Platform> Round<'_, P> {
             view.forget_files();
             return Err(TierError::Closed);
         }
-        if matches!(&read, Err(PollError::Io(error)) if error.is_not_found()) {
-            return Ok(Err(view.segments.borrow().after(offset).unwrap_or(u64::MAX)));
-        }
         let read =
             read.map(|it| it.pieces.iter().map(AsRef::as_ref).collect::<Vec<_>>().concat().into());
         self.batches_of(read, offset)
@@ -234,10 +231,9 @@ impl<P: Platform> Round<'_, P> {
             Ok(bytes) => {
                 Ok(verified(self.log.place.partition_id, &bytes, offset).map_err(|_| offset + 1))
             }
-            Err(
-                PollError::Corrupt { resume_offset, .. }
-                | PollError::Unreadable { resume_offset, .. },
-            ) => Ok(Err(resume_offset.unwrap_or(u64::MAX).max(offset + 1))),
+            Err(error) if let Some((_, resume)) = self.log.damage(&error) => {
+                Ok(Err(resume.unwrap_or(u64::MAX).max(offset + 1)))
+            }
             Err(error) => Err(TierError::unavailable(error.to_string())),
         }
     }

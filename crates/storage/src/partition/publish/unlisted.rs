@@ -65,9 +65,7 @@ impl<P: Platform> Round<'_, P> {
     /// missing or damaged objects before that one.
     async fn extend(&self, listing: &Listing, all: &mut RemoteManifest) -> Result<(), TierError> {
         let (log, store) = (self.log, &*self.tier.store);
-        let (sealed, forks) = (self.local_segments().await, log.forks());
-        let active = log.segments.borrow().active();
-        let local = LocalLog { sealed: &sealed, active, forks: &forks };
+        let local = self.local_log().await;
         // Recovery may have continued the last segment that an outdated copy lists.
         all.segments.pop_if(|last| {
             let is_ours = self.remote.known.borrow().holding(last.base) == Some(last);
@@ -75,11 +73,11 @@ impl<P: Platform> Round<'_, P> {
         });
         let logs = listing.logs_from(all.end(), all.generation);
         let Some(needed) = self.last_needed(&logs, &local).await? else { return Ok(()) };
-        let first = sealed.first().map_or(active, |first| first.base);
+        let first = local.sealed.first().map_or(local.active, |first| first.base);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
-        let last = bases.range(..active.min(needed + 1)).next_back();
+        let last = bases.range(..local.active.min(needed + 1)).next_back();
         let mut end = last.map_or(first, |last| first.max(last + 1));
-        for file in &sealed {
+        for file in &local.sealed {
             if (all.end()..end).contains(&file.base) {
                 listing.extend(store, all, file.base).await?;
             }
@@ -105,9 +103,7 @@ impl<P: Platform> Round<'_, P> {
         all: &mut RemoteManifest,
     ) -> Result<(), TierError> {
         let Round { log, tier, remote, .. } = *self;
-        let (sealed, forks) = (self.local_segments().await, log.forks());
-        let active = log.segments.borrow().active();
-        let local = LocalLog { sealed: &sealed, active, forks: &forks };
+        let local = self.local_log().await;
         let logs = listing.logs_from(all.end(), all.generation);
         let bases: BTreeSet<u64> = logs.iter().map(|object| object.base).collect();
         let marked = log.marks.stored().segment;
@@ -121,7 +117,7 @@ impl<P: Platform> Round<'_, P> {
             *all = longer;
             // A file replaces a missing or damaged object if others follow it.
             let file =
-                sealed.iter().find(|it| it.end > all.end()).filter(|it| it.base >= all.end());
+                local.sealed.iter().find(|it| it.end > all.end()).filter(|it| it.base >= all.end());
             let file = file.filter(|file| self.generation.is_some() && Some(&file.end) <= last);
             let Some(file) = file else { return Ok(()) };
             let Some(uploaded) = self.upload_in_place(file, &bases).await? else { return Ok(()) };
@@ -133,7 +129,7 @@ impl<P: Platform> Round<'_, P> {
     async fn last_needed(
         &self,
         logs: &[RemoteSegment],
-        local: &LocalLog<'_>,
+        local: &LocalLog,
     ) -> Result<Option<u64>, TierError> {
         let end = self.log.end.appended();
         for object in logs.iter().rev() {
@@ -168,12 +164,8 @@ impl<P: Platform> Round<'_, P> {
             return Ok(None);
         }
         let last_timestamp = file.last_timestamp.unwrap_or(self.log.end.extent().last_timestamp);
-        let sealed = SealedSegment {
-            first_offset: file.base,
-            end_offset,
-            bytes: file.bytes,
-            last_timestamp,
-        };
+        let (first_offset, bytes) = (file.base, file.bytes);
+        let sealed = SealedSegment { first_offset, end_offset, bytes, last_timestamp };
         self.upload_one(&sealed, self.may_write()?).await.map(Some)
     }
 }

@@ -18,7 +18,7 @@ use crate::notice::Notice;
 use crate::read::Reader;
 use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
-use crate::segment::audit::Audit;
+use crate::segment::audit::{Audit, offsets_of};
 use crate::tier::remote::{Remote, Suspicion};
 use crate::tier::{Tier, TierError};
 
@@ -266,8 +266,8 @@ impl<P: Platform> Repairer<P> {
             .min_by_key(|open| open.start)
         {
             let mut tried = match gap.try_each(open.start).await {
-                Ok(end) => {
-                    next = end;
+                Ok(batches) => {
+                    next = offsets_of(&batches[batches.len() - 1].0).end;
                     continue;
                 }
                 Err(tried) => tried,

@@ -24,11 +24,11 @@ use corelog_io::{Clock, Platform};
 
 use self::state::State;
 use super::files::LogFiles;
-use super::trim::Tasks;
 use crate::condition::Operation;
 use crate::notice::Notice;
 use crate::repair_source::{RepairError, RepairSource, SourceError};
 use crate::signal::{Signal, before, first_of};
+use crate::turns::Tasks;
 
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -41,9 +41,9 @@ pub(super) struct Repairer<P: Platform> {
     state: RefCell<State>,
     source: RefCell<Option<Arc<dyn RepairSource>>>,
     /// The running checks of recorded segments. A close waits for their files.
-    checks: Rc<Tasks>,
+    checks: Tasks,
     /// The tasks that update the records of damage.
-    records: Rc<Tasks>,
+    records: Tasks,
     /// Ends the pause before the next attempt.
     wanted: Rc<Signal>,
     attempted: Rc<Signal>,

@@ -150,7 +150,7 @@ impl<P: Platform> Repairer<P> {
         }
         drop(marker);
         let (end, index) = installed?;
-        checkpoint::reindexed(log, offsets.start, &index).await;
+        checkpoint::save_sealed(log, offsets.start, &index, false).await;
         Ok(end)
     }
 

@@ -9,7 +9,6 @@ use super::Repairer;
 use super::source::{Gap, TIMEOUT, local_batch};
 use crate::condition::Operation;
 use crate::error::PollError;
-use crate::partition::files::missing_segment;
 use crate::read::{self, PollQuery, Polled, Reader};
 use crate::resources::BytesOf;
 use crate::signal::before;
@@ -27,17 +26,8 @@ impl<P: Platform> Repairer<P> {
         (wanted, end): (Option<u64>, u64),
         error: &PollError,
     ) -> Result<Option<Polled<BytesOf<P>>>, PollError> {
-        let (offset, resume) = match *error {
-            PollError::Corrupt { segment, resume_offset, .. }
-            | PollError::Unreadable { segment, resume_offset, .. } => {
-                let last = resume_offset.unwrap_or(end).saturating_sub(1);
-                (wanted.unwrap_or(segment.min(last)), resume_offset)
-            }
-            PollError::Io(ref error) if let Some(segment) = missing_segment(error) => {
-                (wanted.unwrap_or(segment), self.log.segments.borrow().after(segment))
-            }
-            _ => return Ok(None),
-        };
+        let Some((segment, resume)) = self.log.damage(error) else { return Ok(None) };
+        let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
         let offsets = offset..resume.unwrap_or(end);
         let has_source = self.sources().next().is_some();
         if has_source || offsets.is_empty() || !self.log.gaps.covers(&offsets) {
@@ -48,7 +38,7 @@ impl<P: Platform> Repairer<P> {
         }
         let rescue = async {
             if wanted.is_none() {
-                if self.published(offsets.end).is_none() || matches!(error, PollError::Io(_)) {
+                if self.published(offsets.end).is_none() {
                     self.await_attempt(self.log.segment_of(offset)?).await;
                 }
                 return None;
@@ -97,11 +87,7 @@ impl<P: Platform> Repairer<P> {
         time: u64,
         error: &PollError,
     ) -> Result<Option<u64>, PollError> {
-        let resume = match error {
-            PollError::Corrupt { resume_offset, .. }
-            | PollError::Unreadable { resume_offset, .. } => *resume_offset,
-            _ => None,
-        };
+        let resume = self.log.damage(error).and_then(|(_, resume)| resume);
         let Some(resume) = resume.filter(|resume| *resume > self.log.local_start()) else {
             return Ok(None);
         };

@@ -24,7 +24,8 @@ const SAMPLES: u64 = 16;
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// At least one verified batch, without gaps.
-pub(in crate::partition) type Batches = Vec<(BatchHeader, Bytes)>;
+pub(crate) type Batches = Vec<(BatchHeader, Bytes)>;
+type Tried = (&'static str, SourceError);
 
 #[derive(Clone)]
 pub(in crate::partition) enum Source {
@@ -63,7 +64,7 @@ impl Source {
 }
 
 /// The sound batches at the beginning of `bytes`, the first of which must hold `offset`.
-pub(in crate::partition) fn verified(
+pub(crate) fn verified(
     partition_id: u32,
     bytes: &Bytes,
     offset: u64,
@@ -129,39 +130,30 @@ impl<'a, P: Platform> Gap<'a, P> {
         self.sources.retain(|(source, _)| !matches!(source, Source::Bucket));
     }
 
-    /// The end of the batches that a source has from `offset` on, or else each source's name and reason.
-    pub(super) async fn try_each(
-        &mut self,
-
-        offset: u64,
-    ) -> Result<u64, Vec<(&'static str, SourceError)>> {
+    /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
+    /// The error has each source's name and reason.
+    pub(super) async fn try_each(&mut self, offset: u64) -> Result<Batches, Vec<Tried>> {
         let mut tried = Vec::new();
         for at in 0..self.sources.len() {
-            let name =
-                if matches!(self.sources[at].0, Source::Bucket) { "bucket" } else { "peers" };
-            match self.fetch_from(at, offset).await {
-                Ok(batches) => return Ok(offsets_of(&batches[batches.len() - 1].0).end),
-                Err(why) => tried.push((name, why)),
+            match (self.fetch_from(at, offset).await, &self.sources[at].0) {
+                (Ok(batches), _) => {
+                    // A source that hangs is not waited for again.
+                    self.sources.swap(0, at);
+                    return Ok(batches);
+                }
+                (Err(why), Source::Bucket) => tried.push(("bucket", why)),
+                (Err(why), Source::Embedder(_)) => tried.push(("peers", why)),
             }
         }
         Err(tried)
     }
 
-    /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.
+    /// The same, with the last reason that says more than that a source is behind.
     pub(crate) async fn fetch(&mut self, offset: u64) -> Result<Batches, SourceError> {
-        let mut why = SourceError::Behind;
-        for at in 0..self.sources.len() {
-            match self.fetch_from(at, offset).await {
-                Ok(batches) => {
-                    // A source that hangs is not waited for again.
-                    self.sources.swap(0, at);
-                    return Ok(batches);
-                }
-                Err(SourceError::Behind) => {}
-                Err(error) => why = error,
-            }
-        }
-        Err(why)
+        self.try_each(offset).await.map_err(|tried| {
+            let mut reasons = tried.into_iter().map(|(_, why)| why);
+            reasons.rfind(|why| *why != SourceError::Behind).unwrap_or(SourceError::Behind)
+        })
     }
 
     /// The first offset after `lost` at which a source has a batch, or else the end of the gap. Sources do
