@@ -19,8 +19,8 @@
 //! # }
 //! ```
 //!
-//! Appends never wait for the store. A poll of evicted messages does, and fails with `Io` if the store
-//! is unavailable; it never skips them.
+//! Appends wait for the store only once, when their partition was just opened, and continue if it is
+//! unavailable. A poll of evicted messages then fails with `Io`; it never skips them.
 //!
 //! | Situation | Procedure |
 //! | --- | --- |

@@ -5,9 +5,9 @@ use std::ops::Deref;
 use std::{fmt, io, iter};
 
 use corelog_io::store::{StoreError, StoreErrorKind};
+use corelog_storage::Remedy;
 
 use crate::error::{self, AppendError, ChangeError, storage};
-use crate::stats::Remedy;
 
 /// A result whose error defaults to [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -88,7 +88,7 @@ fn is_always_transient(cause: &(dyn StdError + 'static)) -> bool {
         AppendError::Busy,
         ChangeError::Busy | ChangeError::BackupRunning | ChangeError::Outdated,
         ChangeError::Catalog(error::CatalogError::Io(_) | error::CatalogError::Store(_)),
-        error::AcceptError::Uncertain,
+        error::AcceptError::Uncertain | error::AcceptError::TimedOut,
         error::AcceptError::Partition(error::ControlError::InUse(_)),
         error::BackupError::Running,
         error::ControlError::InUse(_),

@@ -8,7 +8,8 @@ use super::Inner;
 use crate::appender::waiting::Pending;
 use crate::batch::Answer;
 use crate::condition::{Condition, Operation, Verdict};
-use crate::error::AppendError;
+use crate::error::{AppendError, LogError};
+use crate::signal::before;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     /// The only place where the condition changes.
@@ -24,6 +25,19 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     /// Fails if the condition refuses `operation`.
     pub(super) fn check(&self, operation: Operation) -> Result<(), AppendError> {
         self.view.status.check(operation).map_err(|condition| self.refusal(condition))
+    }
+
+    /// Abandons `work` once the partition has closed, because it may wait for a silent store. By then
+    /// it does not hold the marker, so it is not changing a file.
+    pub(super) async fn unless_closed<T>(
+        &self,
+        work: impl Future<Output = Result<T, LogError>>,
+    ) -> Result<T, LogError> {
+        let closed = async {
+            self.view.status.refused(Operation::Poll).await;
+            self.files.marks.ended().await;
+        };
+        before(closed, work).await.ok_or(AppendError::Closed)?
     }
 
     /// The error of `condition`, with the I/O error that caused it.

@@ -71,6 +71,12 @@ impl Marks {
         if now { &self.hurry } else { &self.timer }
     }
 
+    pub(super) async fn ended(&self) {
+        while !self.is_ended.get() {
+            self.back.wait().await;
+        }
+    }
+
     pub(super) fn end(&self) {
         self.is_ended.set(true);
         self.back.raise();

@@ -448,7 +448,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             LossQuery::Accept(_) | LossQuery::AcceptEach(_) => Operation::AcceptLoss,
             LossQuery::Known | LossQuery::All | LossQuery::Accepted => Operation::Poll,
         })?;
-        self.inner.repairer().losses(query).await
+        self.inner.unless_closed(self.inner.repairer().losses(query)).await
     }
 
     /// The fault after which the partition takes no more appends.

@@ -52,6 +52,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// # Errors
     /// The partition was closed.
     pub async fn scrub(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
+        self.inner.unless_closed(self.scrub_step(offset, bytes_per_second)).await
+    }
+
+    async fn scrub_step(&self, offset: u64, bytes_per_second: u64) -> Result<Scrubbed, LogError> {
         let (inner, repairer) = (&self.inner, self.inner.repairer());
         let (owed, result) = Default::default();
         let scrub = Scrub { inner, repairer, bytes_per_second, owed, result };

@@ -253,3 +253,17 @@ fn a_poisoned_partition_does_not_let_a_poll_wait_for_the_buckets_manifest() {
         world.run(&log.reopen().await.unwrap().0, Operation::Fetch).await.unwrap();
     });
 }
+
+#[test]
+fn a_close_ends_the_searches_that_wait_for_a_silent_store() {
+    let world = World::new();
+    world.sim.run(async {
+        let log = world.with_segments(3).await.0.log;
+        world.take_down(Duration::from_secs(600));
+        let searches = [Operation::LongRead, Operation::AcceptLoss].map(|it| world.run(&log, it));
+        let mut searches = pin!(corelog_io::task::join_all(searches));
+        assert_eq!(world.at_once(searches.as_mut()).await, None);
+        log.close().await.unwrap();
+        assert!(world.at_once(searches).await.unwrap().iter().all(Result::is_err));
+    });
+}
