@@ -141,10 +141,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 Ok(()) => Some(Reached::all(end)),
                 Err(_) => journal.secure(place.incarnation).await,
             };
-            if let Some(reached) = reached {
-                let durable = reached.durable.min(anchored);
-                partition.replayed(drained.is_ok(), reached.written, durable, report);
-                report.replay_errno = drained.err().and_then(|error| error.source.raw_os_error());
+            if let Some(mut reached) = reached {
+                reached.durable = reached.durable.min(anchored);
+                partition.replayed(drained.err(), reached, report);
                 return Ok(partition);
             }
             let closed = partition.close().await;
@@ -162,15 +161,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         unreachable!("the last run ends the log")
     }
 
-    /// The journal holds the replayed batches below `written` and `durable` at those levels.
-    fn replayed(&self, is_drained: bool, written: u64, durable: u64, report: &mut OpenReport) {
-        let marks = self.watermarks();
-        report.read_only |= self.fault().is_some();
-        report.unsynced |= !is_drained && marks.durable() < marks.appended();
-        for (level, end) in [(Ack::Written, written), (Ack::Durable, durable)] {
-            self.inner
-                .record(|appender| appender.journal_reached(level, end.min(marks.appended())));
+    /// Completes a replay. If the drain has failed, only the journal has the batches that it `reached`.
+    fn replayed(&self, failure: Option<IoError>, reached: Reached, report: &mut OpenReport) {
+        let end = self.watermarks().appended();
+        report.unsynced |= failure.is_some() && self.watermarks().durable() < end;
+        report.replay_errno = failure.as_ref().and_then(|error| error.source.raw_os_error());
+        for (level, offset) in [(Ack::Written, reached.written), (Ack::Durable, reached.durable)] {
+            self.inner.record(|appender| appender.journal_reached(level, offset.min(end)));
         }
+        // Batches that are only in memory could not be flushed, so the reopening has failed.
+        if let Some(error) = failure.filter(|_| self.watermarks().durable() < end) {
+            self.inner.poison(error);
+        }
+        report.read_only |= self.fault().is_some();
     }
 }
 

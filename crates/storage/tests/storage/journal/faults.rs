@@ -7,7 +7,7 @@ use std::time::Duration;
 use corelog_format::JOURNAL_RING_AT;
 use corelog_io::IoOp;
 use corelog_io::sim::{Fault, Sim, errno};
-use corelog_storage::{Ack, AppendError, OpenDamage};
+use corelog_storage::{Ack, AppendError, Condition, OpenDamage};
 
 use super::shard::{FILE, RING, Sent, Setup, Shard, dir};
 use crate::common::{PARTITION, as_stored};
@@ -124,7 +124,7 @@ fn reopening_on_a_full_disk_serves_what_was_acknowledged_and_acknowledges_no_mor
         let shard = reopened_on_a_full_disk(&sim, enforce_fsync);
         let (log, marks) = (&shard.logs[0], shard.logs[0].watermarks());
         assert_eq!((marks.durable(), marks.written(), marks.appended()), (2, 2, 3));
-        assert_eq!(log.readable_end(), if enforce_fsync { 2 } else { 3 });
+        assert_eq!((log.readable_end(), log.condition()), (2, Condition::Poisoned));
         assert!([Ack::Written, Ack::Durable].iter().all(|ack| sim.run(log.flush(*ack)).is_err()));
         assert_eq!(sim.run(log.snapshot()).unwrap().journaled().count(), 2);
         let shard = shard.restart(|| {
@@ -136,10 +136,11 @@ fn reopening_on_a_full_disk_serves_what_was_acknowledged_and_acknowledges_no_mor
 }
 
 #[test]
-fn a_partition_that_was_reopened_on_a_full_disk_drains_when_there_is_space() {
+fn a_reopening_that_failed_on_a_full_disk_succeeds_when_there_is_space() {
     let sim = Sim::new(8);
     let mut shard = reopened_on_a_full_disk(&sim, true);
     sim.disk().set_capacity(u64::MAX);
+    shard.reopen(0);
     shard.sleep(10_000);
     assert_eq!(shard.logs[0].watermarks().durable(), 3);
     sim.run(shard.models[0].take_in(&shard.logs[0]));
