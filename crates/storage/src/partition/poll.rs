@@ -227,11 +227,14 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         if let Some(wanted) = wanted {
             repairer.narrow(wanted, reader, &mut error).await;
         }
-        repairer.await_records().await;
+        let damage = self.files.damage(&error);
+        if damage.is_some() {
+            repairer.await_records().await;
+        }
         if has_changed()? {
             return Ok(ControlFlow::Continue(query.from));
         }
-        let Some((_, resume)) = self.files.damage(&error) else { return Err(error) };
+        let Some((_, resume)) = damage else { return Err(error) };
         let rule = match self.policy.get().on_gap {
             rule if rule == OnGap::Fail || reader == Reader::Replicator => return Err(error),
             // A file that has vanished during this run may only be unmounted, so skipping it takes a decision.

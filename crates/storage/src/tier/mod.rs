@@ -168,8 +168,8 @@ pub(crate) struct Tier<P: Platform> {
     read_backs: Rc<Turns>,
     /// When the store last failed a partition that needed it to open.
     pub(crate) failed_opening_us: Cell<u64>,
-    /// When a probe last timed out.
-    pub(crate) failed_probe_us: Cell<u64>,
+    /// When a probe last failed, and how long that took.
+    pub(crate) failed_probe: Cell<(u64, Duration)>,
     attempts: Cell<u64>,
 }
 
@@ -189,7 +189,7 @@ impl<P: Platform> Tier<P> {
             parts: Turns::new(config.upload_bytes()),
             read_backs: Turns::new(config.verified_pieces()),
             failed_opening_us: Cell::new(0),
-            failed_probe_us: Cell::new(0),
+            failed_probe: Cell::default(),
             attempts: Cell::new(0),
             platform,
             store,

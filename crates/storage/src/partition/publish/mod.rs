@@ -30,8 +30,8 @@ use crate::tier::salvage::fetch;
 use crate::tier::schedule::{Job, Member};
 use crate::tier::{Tier, TierError, TierStats, copy, is_over};
 
-/// After a probe has timed out, the shard's other partitions skip theirs for this long.
-const PROBE_PAUSE: Duration = Duration::from_secs(60);
+/// After a probe has failed, the shard skips the others for this many times as long as it took.
+const PROBE_PAUSE_FACTOR: u32 = 12;
 
 pub(super) struct Tiering<P: Platform> {
     log: Rc<LogFiles<P>>,
@@ -145,22 +145,29 @@ impl<P: Platform> Tiering<P> {
 
     /// Reads where the bucket's log ends. The rounds report a store that fails.
     async fn probe(&self) -> Result<(), TierError> {
-        let (log, tier, end) = (&self.log, &self.tier, Cell::new(0));
+        let (log, tier, began_us) = (&self.log, &self.tier, self.tier.now_us());
         let read = async {
-            for _ in (0..3).take_while(|_| log.status.holds(Condition::Starting)) {
+            for _ in 0..3 {
                 if let Ok(fetched) = fetch(&*tier.store, log.place.incarnation).await {
-                    return end.set(fetched.manifest.end());
+                    return Some(fetched.manifest.end());
                 }
             }
+            None
         };
-        let read = before(log.status.refused(Operation::Poll), read);
-        if is_over(PROBE_PAUSE, tier.failed_probe_us.get(), tier.now_us())
-            && before(tier.platform.clock().sleep(START_TIMEOUT), read).await.is_none()
+        let ((failed_us, took), mut end) = (tier.failed_probe.get(), None);
+        if log.status.holds(Condition::Starting)
+            && is_over(took * PROBE_PAUSE_FACTOR, failed_us, began_us)
         {
-            tier.failed_probe_us.set(tier.now_us());
+            let read = before(tier.platform.clock().sleep(START_TIMEOUT), read);
+            let read = before(log.status.refused(Operation::Poll), read);
+            end = read.await.ok_or(TierError::Closed)?.flatten();
+            let took = Duration::from_micros(tier.now_us().abs_diff(began_us)).min(START_TIMEOUT);
+            end.is_none().then(|| tier.failed_probe.set((tier.now_us(), took)));
         }
-        if self.state().bucket_end == BucketEnd::Unread {
-            self.compare_end(end.get());
+        match end {
+            _ if self.state().bucket_end != BucketEnd::Unread => {}
+            Some(end) => self.compare_end(end),
+            None => self.update(|state| state.bucket_end = BucketEnd::Unknown),
         }
         Ok(())
     }

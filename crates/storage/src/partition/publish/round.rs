@@ -80,7 +80,7 @@ impl<P: Platform> Tiering<P> {
         let Some(stored) = &publisher.stored else {
             return segments.active() > 0
                 || state.checks.is_pending()
-                || state.bucket_end == BucketEnd::Ahead;
+                || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::Unknown);
         };
         // The segment before the last one that begins within the visible log is sealed and visible.
         let mut visible = segments.all().rev().skip_while(|base| *base > log.visible.get());

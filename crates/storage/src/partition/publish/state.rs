@@ -37,7 +37,8 @@ pub(in crate::partition) struct State {
 pub(super) enum BucketEnd {
     Unread,
     Ahead,
-    /// Also if the store is unavailable, because an outage must not stop appends.
+    /// The store has failed. Appends continue, and the first round compares the ends.
+    Unknown,
     #[default]
     NotAhead,
 }
@@ -116,7 +117,7 @@ impl State {
             if job.failures == 0 { job.is_queued || is_early } else { job.has_disk_error };
         let (is_starting, is_behind) = match (self.bucket_end, role) {
             // A reader's appends never reach the bucket.
-            (BucketEnd::NotAhead, _) | (_, Role::Reader) => (false, false),
+            (BucketEnd::NotAhead | BucketEnd::Unknown, _) | (_, Role::Reader) => (false, false),
             (BucketEnd::Unread, _) => (true, false),
             (BucketEnd::Ahead, Role::Undecided) => (is_early, !is_early),
             (BucketEnd::Ahead, Role::Owner) => (false, true),

@@ -20,6 +20,7 @@ use crate::repair_source::SourceError;
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::{Audit, offsets_of};
 use crate::tier::remote::{Remote, Suspicion};
+use crate::tier::salvage::fetch;
 use crate::tier::{Tier, TierError};
 
 /// A search ends with the segment in which it has found this many.
@@ -95,7 +96,8 @@ impl<P: Platform> Repairer<P> {
         // This measures the sealed files, which reveals those that end early.
         self.log.local_segments().await;
         self.find_losses(&mut search, end).await;
-        let Search { mut wanted, losses, damaged, .. } = search;
+        let Search { mut wanted, mut losses, damaged, .. } = search;
+        self.check_manifest(&mut losses).await;
         for loss in losses.iter().filter(|loss| loss.is_uncertain) {
             wanted.retain(|offsets| !offsets.contains(&loss.offsets.start));
         }
@@ -120,15 +122,7 @@ impl<P: Platform> Repairer<P> {
         self.record_damage().await;
         Ok(losses)
     }
-}
 
-/// The non-empty parts of `ranges` within `to`.
-fn clip(ranges: &[Range<u64>], to: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-    let parts = ranges.iter().map(move |it| it.start.max(to.start)..it.end.min(to.end));
-    parts.filter(|part| !part.is_empty())
-}
-
-impl<P: Platform> Repairer<P> {
     /// Searches each segment that holds a wanted offset.
     async fn find_losses(self: &Rc<Self>, search: &mut Search, end: u64) {
         let published = self.log.bucket().map_or(0, |(_, remote)| remote.known.borrow().end());
@@ -155,6 +149,24 @@ impl<P: Platform> Repairer<P> {
                 search.losses.extend(parts.map(|offsets| LostRange { offsets, ..loss.clone() }));
             }
             next = if next > at { next } else { end };
+        }
+    }
+
+    /// Until the bucket's manifest is adopted, it may list copies that the search could not try.
+    async fn check_manifest(&self, losses: &mut [LostRange]) {
+        let unknown =
+            self.log.bucket().filter(|(_, remote)| !remote.is_known() && !self.has_peers());
+        let Some((tier, _)) = unknown.filter(|_| losses.iter().any(|it| !it.is_uncertain)) else {
+            return;
+        };
+        let stored = fetch(&*tier.store, self.log.place.incarnation).await;
+        for loss in losses.iter_mut().filter(|it| self.log.listed(it.offsets.start).is_none()) {
+            let why = match &stored {
+                Ok(stored) if stored.manifest.holding(loss.offsets.start).is_none() => continue,
+                Ok(_) => "it lists these offsets; start the broker, and follow /ready".to_owned(),
+                Err(error) => error.to_string(),
+            };
+            (loss.tried, loss.is_uncertain) = (vec![format!("bucket (not read: {why})")], true);
         }
     }
 
@@ -295,4 +307,10 @@ fn describe((copy, why): &(&str, SourceError)) -> String {
         SourceError::Diverged => format!("{copy} (other messages at these offsets)"),
         SourceError::Unavailable(why) => format!("{copy} (unavailable: {why})"),
     }
+}
+
+/// The non-empty parts of `ranges` within `to`.
+fn clip(ranges: &[Range<u64>], to: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+    let parts = ranges.iter().map(move |it| it.start.max(to.start)..it.end.min(to.end));
+    parts.filter(|part| !part.is_empty())
 }

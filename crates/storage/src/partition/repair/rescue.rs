@@ -3,13 +3,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::{Clock, Platform};
+use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use super::Repairer;
 use super::source::{Gap, TIMEOUT, local_batch};
 use crate::condition::Operation;
 use crate::error::PollError;
 use crate::read::{self, PollQuery, Polled, Reader};
+use crate::repair_source::SourceError;
 use crate::resources::BytesOf;
 use crate::signal::before;
 use crate::tier::remote::Remote;
@@ -30,7 +31,8 @@ impl<P: Platform> Repairer<P> {
         let offset = wanted.unwrap_or(segment.min(resume.unwrap_or(end).saturating_sub(1)));
         let offsets = offset..resume.unwrap_or(end);
         let has_source = self.sources().next().is_some();
-        if has_source || offsets.is_empty() || !self.log.gaps.covers(&offsets) {
+        let is_accepted = !offsets.is_empty() && self.log.gaps.covers(&offsets);
+        if has_source || !is_accepted {
             self.report_damage(offset);
         }
         if !has_source || offsets.is_empty() {
@@ -51,8 +53,16 @@ impl<P: Platform> Repairer<P> {
                 // Two copies that are each other's source would pass the read back and forth.
                 gap.use_only_bucket();
             }
-            let batches = gap.fetch(offset).await.ok()?;
-            Some(read::poll_fetched(&self.log, &batches, poll, (offset, end)))
+            match (gap.fetch(offset).await, error) {
+                (Ok(batches), _) => {
+                    Some(read::poll_fetched(&self.log, &batches, poll, (offset, end)))
+                }
+                // Unlike the missing file, this failure can pass.
+                (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {
+                    Some(Err(IoError::other(IoOp::Fetch, &file.path, why).into()))
+                }
+                (Err(_), _) => None,
+            }
         };
         let deadline = self.log.shared.platform().clock().sleep(2 * TIMEOUT);
         let closing = self.log.status.refused(Operation::LongRead);

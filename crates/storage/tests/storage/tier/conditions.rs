@@ -267,3 +267,55 @@ fn a_close_ends_the_searches_that_wait_for_a_silent_store() {
         assert!(world.at_once(searches).await.unwrap().iter().all(Result::is_err));
     });
 }
+
+/// A directory with one batch, whose bucket has that batch and later ones.
+async fn outdated(world: &World) {
+    let node = world.start().await;
+    world.run(&node.log, Operation::Append).await.unwrap();
+    node.log.close().await.unwrap();
+    let (older, node) = (world.files(), world.start().await);
+    world.segment(&node, &mut Model::default(), 5, 1_000).await;
+    node.log.close().await.unwrap();
+    world.put_back(&older);
+}
+
+#[test]
+fn a_probe_that_met_an_outage_is_made_up_for() {
+    let mut world = World::new();
+    world.sim.run(outdated(&world));
+    world.config.seal_after = None;
+    world.sim.run(async {
+        world.take_down(Duration::ZERO);
+        let node = world.open().await;
+        world.sleep(10).await;
+        world.bring_up();
+        world.claim(&node).await.unwrap();
+        world.sleep(1).await;
+        assert_eq!(node.log.condition(), Condition::BehindBucket);
+    });
+}
+
+#[test]
+fn a_reader_accepts_no_loss_that_only_the_buckets_manifest_covers() {
+    let world = World::new();
+    world.sim.run(async {
+        outdated(&world).await;
+        let node = world.open().await;
+        node.ownership.set_read_only();
+        world.sim.disk().overwrite(log_file(0), 260, b"damage").unwrap();
+        assert!(node.log.losses(LossQuery::Accept(0..1)).await.unwrap()[0].is_uncertain);
+        assert_eq!(node.log.losses(LossQuery::Accepted).await.unwrap(), []);
+    });
+}
+
+#[test]
+fn a_poll_of_a_missing_file_reports_the_outage_that_keeps_it_from_the_bucket() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let log = world.with_published().await.0.log;
+        world.take_down(Duration::ZERO);
+        world.sim.disk().delete(log_file(0)).unwrap();
+        let error = world.run(&log, Operation::Fetch).await.unwrap_err();
+        assert!(error.contains("check the object store"), "{error}");
+    });
+}
