@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use corelog_format::{FormatError, ManifestError};
-use corelog_io::IoError;
+use corelog_io::{IoError, IoOp};
 use derive_more::Display;
 
 use crate::condition::{Condition, Remedy};
@@ -282,16 +282,12 @@ pub enum OpenError {
 
 /// The error for a batch in the file at `path` that only a newer server can read.
 pub(crate) fn newer_format(path: PathBuf, why: FormatError) -> IoError {
-    IoError::new(
-        corelog_io::IoOp::Read,
-        path,
-        std::io::Error::new(std::io::ErrorKind::Unsupported, why),
-    )
+    IoError::new(IoOp::Read, path, std::io::Error::new(std::io::ErrorKind::Unsupported, why))
 }
 
 impl From<IoError> for OpenError {
     fn from(error: IoError) -> Self {
-        if error.op == corelog_io::IoOp::Lock {
+        if error.op == IoOp::Lock {
             return OpenError::Locked { path: error.path };
         }
         OpenError::Io(error)

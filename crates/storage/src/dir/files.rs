@@ -6,7 +6,7 @@ use std::path::Path;
 use corelog_io::{BLOCK, Buf, File, IoError, Open, Platform, align_down, align_up};
 
 use super::PartitionDir;
-use crate::resources::{FileOf, Shared};
+use crate::resources::{BytesOf, FileOf, Shared};
 use crate::segment::audit::READ_BYTES;
 
 /// What a new file holds.
@@ -65,7 +65,7 @@ impl<P: Platform> PartitionDir<P> {
 /// Writes `bytes` at the block boundary `at`, padded with zeros, and in pieces if buffers are scarce.
 pub(crate) async fn write_padded<P: Platform>(
     shared: &Shared<P>,
-    (file, path): (&FileOf<P>, &Path),
+    (file, path): (&impl File<Bytes = BytesOf<P>>, &Path),
     mut bytes: &[u8],
     mut at: u64,
 ) -> Result<(), IoError> {

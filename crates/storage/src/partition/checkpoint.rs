@@ -98,184 +98,173 @@ impl Drop for Taken<'_> {
     }
 }
 
-/// `durable` has moved: see that the mark follows.
-pub(super) fn durable_moved<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
-    if inner.link.as_ref().is_some_and(|link| link.is_draining()) {
-        return;
-    }
-    let durable = inner.appender.borrow().durable();
-    let marks = &inner.files.marks;
-    let stored = marks.stored.get();
-    let far = durable.segment != stored.segment
-        || durable.position.saturating_sub(stored.position) >= LAG_BYTES_MAX;
-    let now = far && !marks.failed.get();
-    if marks.awaited(now).replace(true) {
-        return;
-    }
-    let wait = if now { Duration::ZERO } else { LAG_TIME_MAX };
-    let sleep = inner.shared.platform().clock().sleep(wait);
-    let this = Rc::clone(inner);
-    inner.spawn(async move {
-        sleep.await;
-        let taken = this.files.marks.take().await;
-        this.files.marks.awaited(now).set(false);
-        let durable = this.appender.borrow().durable();
-        let ends_in_journal = this.appender.borrow().ends_in_journal();
-        if let Some(taken) = taken {
-            // The mark lags until the next sync tries again: that is always allowed.
-            let _ = match ends_in_journal && !is_index_due(&this) {
-                true => store_mark(&this, taken, durable, true).await,
-                false => store(&this, taken, durable, false).await,
-            };
+impl<P: Platform, A: Answer> Inner<P, A> {
+    /// `durable` has moved: see that the mark follows.
+    pub(super) fn durable_moved(self: &Rc<Self>) {
+        if self.link.as_ref().is_some_and(|link| link.is_draining()) {
+            return;
         }
-    });
-}
-
-/// The segment before the active one is sealed: stores its index, and the mark.
-pub(super) async fn rolled<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    sealed: u64,
-    index: &SparseIndex,
-) {
-    let Some(taken) = save_sealed(&inner.files, sealed, index, true).await else { return };
-    let mark = inner.appender.borrow().durable();
-    // The mark lags until the next sync tries again: that is always allowed.
-    let _ = store(inner, taken, mark, false).await;
-}
-
-/// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
-pub(super) async fn now<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Option<Mark> {
-    let taken = inner.files.marks.take().await?;
-    let mark = inner.appender.borrow().durable();
-    // A lagging mark is always allowed.
-    let _ = store(inner, taken, mark, false).await;
-    Some(mark)
-}
-
-/// A drain has synced the segment: stores the mark, and the index if enough of it is new.
-pub(super) async fn drained<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
-    let Some(taken) = inner.files.marks.take().await else { return };
-    let mark = inner.appender.borrow().durable();
-    if is_index_due(inner) {
-        let _ = save_index(inner, false).await;
-    }
-    // The drain tries again.
-    let _ = store_mark(inner, taken, mark, false).await;
-}
-
-fn is_index_due<P: Platform, A: Answer>(inner: &Inner<P, A>) -> bool {
-    inner.view.index.borrow().unsaved_entries() >= DRAIN_INDEX_ENTRIES
-}
-
-/// Stores the index of a sealed segment, and returns the marker that it took for that. An index that
-/// cannot be stored is rebuilt later.
-pub(super) async fn save_sealed<'a, P: Platform>(
-    log: &'a LogFiles<P>,
-    sealed: u64,
-    index: &SparseIndex,
-    durable: bool,
-) -> Option<Taken<'a>> {
-    let taken = log.marks.take().await?;
-    // An index without its log would stay for good, if a trim has removed that meanwhile.
-    let is_kept = log.segments.borrow().first() <= sealed;
-    if is_kept && let Some(write) = index.save(|len| log.shared.alloc(len)) {
-        let _ = write_index(log, sealed, write, durable).await;
-    }
-    Some(taken)
-}
-
-/// Stores the index and the mark for the last time, at `end`. After a fault there is no `end`: the durable
-/// end is stored instead, if the disk allows it, so that recovery truncates nothing below it.
-pub(super) async fn close<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    end: Option<Mark>,
-) -> Result<(), IoError> {
-    let Some(taken) = inner.files.marks.take().await else { return Ok(()) };
-    let mark = end.unwrap_or(inner.appender.borrow().durable());
-    let result = store(inner, taken, mark, end.is_some()).await;
-    if !inner.files.marks.is_frozen
-        && !inner.files.marks.failed.get()
-        && let Some(mut taken) = inner.files.marks.take().await
-        && let Err(error) = inner.files.dir.mirror(&mut taken.marker).await
-    {
-        inner.shared.tell(&Notice::MarkLags(&error));
-    }
-    inner.files.marks.end();
-    result
-}
-
-/// Stores the mark, and the active index beside it. Marks never go back: an older one is skipped.
-async fn store<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    taken: Taken<'_>,
-    mark: Mark,
-    durable: bool,
-) -> Result<(), IoError> {
-    // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
-    let _ = save_index(inner, durable).await;
-    store_mark(inner, taken, mark, true).await
-}
-
-async fn store_mark<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    mut taken: Taken<'_>,
-    mark: Mark,
-    is_flushed: bool,
-) -> Result<(), IoError> {
-    let marker = &mut taken.marker;
-    let before = marker.bounds().mark;
-    let ahead = (mark.next_offset, mark.segment, mark.position)
-        > (before.next_offset, before.segment, before.position);
-    let result = match (inner.files.marks.is_frozen, ahead) {
-        (true, _) => Ok(()),
-        (false, true) => inner.files.dir.advance(marker, mark, is_flushed).await,
-        (false, false) => inner.files.dir.roll_back(marker).await,
-    };
-    inner.files.marks.failed.set(result.is_err());
-    if let Err(error) = &result {
-        inner.shared.tell(&Notice::MarkLags(error));
-    }
-    inner.mark_stored(marker.bounds().mark.next_offset);
-    result
-}
-
-/// Brings the index file of the active segment up to date.
-async fn save_index<P: Platform, A: Answer>(
-    inner: &Rc<Inner<P, A>>,
-    durable: bool,
-) -> Result<(), IoError> {
-    let active = inner.view.segments.borrow().active();
-    let write = inner.view.index.borrow().save(|len| inner.shared.alloc(len));
-    let Some(write) = write else { return Ok(()) };
-    let entries = write_index(&inner.files, active, write, durable).await?;
-    // A roll may have put the next segment's index in its place.
-    if inner.view.segments.borrow().active() == active {
-        inner.view.index.borrow_mut().mark_saved(entries);
-    }
-    Ok(())
-}
-
-/// Writes what is new to the index file of `segment`; says how many entries it has then.
-async fn write_index<P: Platform>(
-    log: &LogFiles<P>,
-    segment: u64,
-    write: IndexWrite<BytesOf<P>>,
-    durable: bool,
-) -> Result<usize, IoError> {
-    let shared = &log.shared;
-    let path = index_path(&log.place.dir, segment);
-    let how = Open { write: true, ..index::OPEN };
-    let file = match shared.open(&path, how).await {
-        Err(error) if error.is_not_found() => {
-            log.dir.create(&index_file_name(segment), how).await?
+        let durable = self.appender.borrow().durable();
+        let marks = &self.files.marks;
+        let stored = marks.stored.get();
+        let far = durable.segment != stored.segment
+            || durable.position.saturating_sub(stored.position) >= LAG_BYTES_MAX;
+        let now = far && !marks.failed.get();
+        if marks.awaited(now).replace(true) {
+            return;
         }
-        opened => opened?,
-    };
-    let file = shared.scheduled(IoClass::Metadata, file);
-    let entries = write.run(&file).await?;
-    if durable {
-        file.sync().await?;
+        let wait = if now { Duration::ZERO } else { LAG_TIME_MAX };
+        let sleep = self.shared.platform().clock().sleep(wait);
+        let this = Rc::clone(self);
+        self.spawn(async move {
+            sleep.await;
+            let taken = this.files.marks.take().await;
+            this.files.marks.awaited(now).set(false);
+            let durable = this.appender.borrow().durable();
+            let ends_in_journal = this.appender.borrow().ends_in_journal();
+            if let Some(taken) = taken {
+                // The mark lags until the next sync tries again: that is always allowed.
+                let _ = match ends_in_journal && !this.is_index_due() {
+                    true => this.store_mark(taken, durable, true).await,
+                    false => this.store(taken, durable, false).await,
+                };
+            }
+        });
     }
-    file.close().await?;
-    Ok(entries)
+
+    /// The segment before the active one is sealed: stores its index, and the mark.
+    pub(super) async fn checkpoint_seal(&self, sealed: u64, index: &SparseIndex) {
+        let Some(taken) = self.files.save_sealed(sealed, index, true).await else { return };
+        let mark = self.appender.borrow().durable();
+        // The mark lags until the next sync tries again: that is always allowed.
+        let _ = self.store(taken, mark, false).await;
+    }
+
+    /// Stores the mark and the active index now, and returns the mark. `None` if the partition is closed.
+    pub(super) async fn checkpoint_now(&self) -> Option<Mark> {
+        let taken = self.files.marks.take().await?;
+        let mark = self.appender.borrow().durable();
+        // A lagging mark is always allowed.
+        let _ = self.store(taken, mark, false).await;
+        Some(mark)
+    }
+
+    /// A drain has synced the segment: stores the mark, and the index if enough of it is new.
+    pub(super) async fn checkpoint_drain(&self) {
+        let Some(taken) = self.files.marks.take().await else { return };
+        let mark = self.appender.borrow().durable();
+        if self.is_index_due() {
+            let _ = self.save_index(false).await;
+        }
+        // The drain tries again.
+        let _ = self.store_mark(taken, mark, false).await;
+    }
+
+    fn is_index_due(&self) -> bool {
+        self.view.index.borrow().unsaved_entries() >= DRAIN_INDEX_ENTRIES
+    }
+
+    /// Stores the index and the mark for the last time, at `end`. After a fault there is no `end`: the durable
+    /// end is stored instead, if the disk allows it, so that recovery truncates nothing below it.
+    pub(super) async fn checkpoint_close(&self, end: Option<Mark>) -> Result<(), IoError> {
+        let Some(taken) = self.files.marks.take().await else { return Ok(()) };
+        let mark = end.unwrap_or(self.appender.borrow().durable());
+        let result = self.store(taken, mark, end.is_some()).await;
+        if !self.files.marks.is_frozen
+            && !self.files.marks.failed.get()
+            && let Some(mut taken) = self.files.marks.take().await
+            && let Err(error) = self.files.dir.mirror(&mut taken.marker).await
+        {
+            self.shared.tell(&Notice::MarkLags(&error));
+        }
+        self.files.marks.end();
+        result
+    }
+
+    /// Stores the mark, and the active index beside it. Marks never go back: an older one is skipped.
+    async fn store(&self, taken: Taken<'_>, mark: Mark, durable: bool) -> Result<(), IoError> {
+        // The index is a hint: if it cannot be stored now, it is stored or rebuilt later.
+        let _ = self.save_index(durable).await;
+        self.store_mark(taken, mark, true).await
+    }
+
+    async fn store_mark(
+        &self,
+        mut taken: Taken<'_>,
+        mark: Mark,
+        is_flushed: bool,
+    ) -> Result<(), IoError> {
+        let marker = &mut taken.marker;
+        let before = marker.bounds().mark;
+        let ahead = (mark.next_offset, mark.segment, mark.position)
+            > (before.next_offset, before.segment, before.position);
+        let result = match (self.files.marks.is_frozen, ahead) {
+            (true, _) => Ok(()),
+            (false, true) => self.files.dir.advance(marker, mark, is_flushed).await,
+            (false, false) => self.files.dir.roll_back(marker).await,
+        };
+        self.files.marks.failed.set(result.is_err());
+        if let Err(error) = &result {
+            self.shared.tell(&Notice::MarkLags(error));
+        }
+        self.mark_stored(marker.bounds().mark.next_offset);
+        result
+    }
+
+    /// Brings the index file of the active segment up to date.
+    async fn save_index(&self, durable: bool) -> Result<(), IoError> {
+        let active = self.view.segments.borrow().active();
+        let write = self.view.index.borrow().save(|len| self.shared.alloc(len));
+        let Some(write) = write else { return Ok(()) };
+        let entries = self.files.write_index(active, write, durable).await?;
+        // A roll may have put the next segment's index in its place.
+        if self.view.segments.borrow().active() == active {
+            self.view.index.borrow_mut().mark_saved(entries);
+        }
+        Ok(())
+    }
+}
+
+impl<P: Platform> LogFiles<P> {
+    /// Stores the index of a sealed segment, and returns the marker that it took for that. An index that
+    /// cannot be stored is rebuilt later.
+    pub(super) async fn save_sealed(
+        &self,
+        sealed: u64,
+        index: &SparseIndex,
+        durable: bool,
+    ) -> Option<Taken<'_>> {
+        let taken = self.marks.take().await?;
+        // An index without its log would stay for good, if a trim has removed that meanwhile.
+        let is_kept = self.segments.borrow().first() <= sealed;
+        if is_kept && let Some(write) = index.save(|len| self.shared.alloc(len)) {
+            let _ = self.write_index(sealed, write, durable).await;
+        }
+        Some(taken)
+    }
+
+    /// Writes what is new to the index file of `segment`; says how many entries it has then.
+    async fn write_index(
+        &self,
+        segment: u64,
+        write: IndexWrite<BytesOf<P>>,
+        durable: bool,
+    ) -> Result<usize, IoError> {
+        let shared = &self.shared;
+        let path = index_path(&self.place.dir, segment);
+        let how = Open { write: true, ..index::OPEN };
+        let file = match shared.open(&path, how).await {
+            Err(error) if error.is_not_found() => {
+                self.dir.create(&index_file_name(segment), how).await?
+            }
+            opened => opened?,
+        };
+        let file = shared.scheduled(IoClass::Metadata, file);
+        let entries = write.run(&file).await?;
+        if durable {
+            file.sync().await?;
+        }
+        file.close().await?;
+        Ok(entries)
+    }
 }

@@ -3,7 +3,6 @@
 //! Opening again discards every cache, hint and index that could describe the removed batches.
 
 use std::ops::Range;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_format::{IndexEntry, Mark};
@@ -14,7 +13,7 @@ use super::files::LogFiles;
 use crate::batch::{Ack, Answer};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_at;
-use crate::error::{CloseError, LogError, OpenError};
+use crate::error::{LogError, OpenError};
 use crate::recover::plan::change::Change;
 use crate::recover::{self, OpenReport};
 use crate::resources::scheduler::IoClass;
@@ -92,10 +91,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Ok(None);
         }
         let _hold = self.quiesce().await?;
-        Ok(Some(CutPlan {
-            plan: Change::Widen(self.inner.appender.borrow().appended(), offsets),
-            _hold,
-        }))
+        let plan = Change::Widen(self.inner.appender.borrow().appended(), offsets);
+        Ok(Some(CutPlan { plan, _hold }))
     }
 
     /// Waits until the files hold every batch and no longer change.
@@ -118,19 +115,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     pub async fn cut(&self, plan: CutPlan) -> Result<(Self, OpenReport), OpenError> {
         let inner = &self.inner;
         inner.is_replaced.set(true);
-        match self.close().await {
-            Ok(()) => {}
-            Err(CloseError::Io(error)) => return Err(error.into()),
-            Err(CloseError::Poisoned(fault)) => return Err(fault.error.duplicate().into()),
-            Err(CloseError::Closed) => {
-                return Err(OpenError::Locked { path: inner.view.place.dir.clone() });
-            }
-        }
+        self.close_for_change().await?;
         // Cached ranges of trimmed objects would overlap those of the new ones.
         if let (Change::Widen(..), Some(tier)) = (&plan.plan, inner.shared.tier()) {
             tier.cache.forget(inner.view.place.incarnation);
         }
-        let dir = PartitionDir::new(inner.shared.clone(), Rc::clone(&inner.view.place));
+        let dir = PartitionDir::new(inner.shared.clone(), inner.view.place.clone());
         recover::change(&dir, &inner.config, plan.plan).await?;
         self.successor(None).await
     }
@@ -148,7 +138,7 @@ impl<P: Platform> LogFiles<P> {
         let (segment, begins_segment) = (holding(offset - 1), holding(offset) == Some(offset));
         let hint = match segment {
             Some(sealed) if sealed < self.segments.borrow().active() => {
-                self.stored_index(sealed).await.and_then(|index| index.at_offset(offset - 1))
+                self.stored_index(sealed).await.at_offset(offset - 1)
             }
             _ => self.index.borrow().at_offset(offset - 1),
         };

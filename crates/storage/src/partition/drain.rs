@@ -4,7 +4,6 @@
 //! go on meanwhile.
 
 use std::cell::{Cell, RefCell};
-use std::future::Future;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -12,8 +11,8 @@ use std::time::Duration;
 use corelog_io::task::then;
 use corelog_io::{Clock, IoError, Platform, Spawn};
 
+use super::Inner;
 use super::driver::Watch;
-use super::{Inner, checkpoint};
 use crate::appender::Appender;
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
@@ -237,7 +236,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
         }
         let result = done.await.unwrap_or(Err(AppendError::Closed));
         if result.is_ok() {
-            checkpoint::drained(&inner).await;
+            inner.checkpoint_drain().await;
         }
         drop(draining);
         let stored = inner.files.marks.stored();
@@ -247,7 +246,7 @@ fn drain_or_retry<P: Platform, A: Answer>(
         }
         // Syncs leave the mark to a drain that is under way.
         if inner.appender.borrow().durable() != stored && !is_over {
-            checkpoint::durable_moved(&inner);
+            inner.durable_moved();
         }
         result
     }

@@ -9,7 +9,7 @@ use corelog_io::Platform;
 use corelog_io::task::then;
 
 use super::driver::Watch;
-use super::{Inner, Partition, checkpoint};
+use super::{Inner, Partition};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
@@ -55,7 +55,7 @@ impl<P: Platform, A: Answer> Host for Inner<P, A> {
     }
 
     fn checkpoint(self: Rc<Self>) -> Task {
-        Box::pin(async move { _ = checkpoint::now(&self).await })
+        Box::pin(async move { _ = self.checkpoint_now().await })
     }
 
     fn trim(self: Rc<Self>, start: u64) -> Task {

@@ -38,7 +38,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
              or accept their loss with `corelog-broker --losses` to continue at offset {}",
             end.next_offset
         );
-        let fault = IoError::new(IoOp::Open, &place.dir, std::io::Error::other(why));
+        let fault = IoError::other(IoOp::Open, &place.dir, why);
         let gaps = recorded_gaps(&*tier.store, place.incarnation).await.unwrap_or_default();
         let opened = Opened {
             segments: vec![end.segment],

@@ -39,7 +39,6 @@ pub use trim::Trimmed;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use corelog_format::Mark;
-use corelog_io::{File, IoError, Platform, Spawn};
+use corelog_io::{IoError, Platform, Spawn};
 
 use super::Inner;
 use crate::appender::Appender;
@@ -12,6 +12,7 @@ use crate::batch::Answer;
 use crate::notice::Notice;
 use crate::resources::FileOf;
 use crate::resources::open_files::{Active, Holder, Park, Permit};
+use crate::resources::scheduler::close_last;
 
 impl<P: Platform, A: Answer> Holder for Inner<P, A> {
     fn park(self: Rc<Self>) -> Park {
@@ -36,12 +37,8 @@ impl<P: Platform, A: Answer> Holder for Inner<P, A> {
 
 impl<P: Platform, A: Answer> Inner<P, A> {
     async fn let_go(self: &Rc<Self>, file: Rc<FileOf<P>>, permit: Permit) {
-        let closed = match Rc::into_inner(file) {
-            Some(file) => file.close().await,
-            None => Ok(()),
-        };
         // Some file systems tell of a lost write when the file is closed.
-        if let Err(error) = closed {
+        if let Err(error) = close_last(Some(file)).await {
             self.poison(error);
         }
         // A drain has copied old batches, which nobody is waiting to read.

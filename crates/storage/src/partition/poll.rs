@@ -8,6 +8,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use corelog_format::Mark;
+use corelog_io::task::then;
 use corelog_io::{Clock, Disk, Platform};
 
 use super::repair::local_batch;
@@ -24,6 +25,8 @@ use crate::resources::BytesOf;
 use crate::segment::audit::offsets_of;
 use crate::signal::first_of;
 
+type PollResult<P> = Result<Polled<BytesOf<P>>, PollError>;
+
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Whole batches from the place that `query` names, at most as much as it allows and at least
     /// one batch where there is one. Batches are as they were stored; one that is selected in part
@@ -31,10 +34,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ///
     /// Damage behind the first served batch ends the answer early; damage at its start is the
     /// error. Cancel-safe.
-    pub fn poll(
-        &self,
-        query: PollQuery,
-    ) -> impl Future<Output = Result<Polled<BytesOf<P>>, PollError>> {
+    pub fn poll(&self, query: PollQuery) -> impl Future<Output = PollResult<P>> {
         self.poll_as(Reader::Consumer, query)
     }
 
@@ -44,26 +44,25 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         &self,
         query: PollQuery,
         batch_max: usize,
-    ) -> impl Future<Output = Result<Polled<BytesOf<P>>, PollError>> {
+    ) -> impl Future<Output = PollResult<P>> {
         self.poll_as(Reader::within(batch_max), query)
     }
 
     /// As [`Partition::poll`], for replication: every batch is whole and as stored, also above the
     /// visible end. It commits no offset and skips no gap. Cancel-safe.
-    pub async fn read_batches(&self, query: PollQuery) -> Result<Polled<BytesOf<P>>, PollError> {
+    pub async fn read_batches(&self, query: PollQuery) -> PollResult<P> {
         self.poll_as(Reader::Replicator, PollQuery { commit: None, ..query }).await
     }
 
-    async fn poll_as(
-        &self,
-        reader: Reader,
-        query: PollQuery,
-    ) -> Result<Polled<BytesOf<P>>, PollError> {
+    async fn poll_as(&self, reader: Reader, query: PollQuery) -> PollResult<P> {
         let tally = &self.inner.view.tally;
         tally.add(|c| &c.polls, 1);
-        let polled = self.inner.poll(reader, query).await;
+        let polled = match query.max_wait.is_zero() || query.max_messages == 0 {
+            true => self.inner.poll_once(reader, query).await,
+            false => Box::pin(self.inner.poll_waiting(reader, query)).await,
+        };
         match &polled {
-            Ok(polled) => self.count_served(polled),
+            Ok(polled) => self.served(query, polled),
             Err(PollError::Fetching | PollError::BatchTooLong(_)) => {}
             Err(_) => tally.add(|c| &c.poll_errors, 1),
         }
@@ -84,39 +83,22 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Option<Polled<BytesOf<P>>> {
         let resolved = self.inner.resolved(query).ok()?;
         let polled = read::poll_memory(&self.inner.view, resolved, Reader::within(batch_max))?;
-        self.inner.commit(query, &polled);
         self.inner.view.tally.add(|c| &c.polls, 1);
-        self.count_served(&polled);
+        self.served(query, &polled);
         Some(polled)
     }
 
-    fn count_served(&self, polled: &Polled<BytesOf<P>>) {
+    /// Commits and counts what a poll returns.
+    fn served(&self, query: PollQuery, polled: &Polled<BytesOf<P>>) {
+        if let (Some(who), true) = (query.commit, polled.messages > 0) {
+            self.inner.commit_offset(who, polled.next_offset - 1);
+        }
         self.inner.view.tally.add(|c| &c.polled_messages, polled.messages.into());
         self.inner.view.tally.add(|c| &c.polled_bytes, polled.len() as u64);
     }
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    async fn poll(
-        self: &Rc<Self>,
-        reader: Reader,
-        query: PollQuery,
-    ) -> Result<Polled<BytesOf<P>>, PollError> {
-        let polled = if query.max_wait.is_zero() || query.max_messages == 0 {
-            self.poll_once(reader, query).await?
-        } else {
-            Box::pin(self.poll_waiting(reader, query)).await?
-        };
-        self.commit(query, &polled);
-        Ok(polled)
-    }
-
-    fn commit(self: &Rc<Self>, query: PollQuery, polled: &Polled<BytesOf<P>>) {
-        if let (Some(who), true) = (query.commit, polled.messages > 0) {
-            self.commit_offset(who, polled.next_offset - 1);
-        }
-    }
-
     /// `query`, starting after a consumer's stored offset instead of naming the consumer.
     fn resolved(&self, query: PollQuery) -> Result<PollQuery, PollError> {
         let From::Next(who) = query.from else { return Ok(query) };
@@ -126,11 +108,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// Repeats the poll whenever the log grows, until it returns messages or times out.
-    async fn poll_waiting(
-        self: &Rc<Self>,
-        reader: Reader,
-        query: PollQuery,
-    ) -> Result<Polled<BytesOf<P>>, PollError> {
+    async fn poll_waiting(self: &Rc<Self>, reader: Reader, query: PollQuery) -> PollResult<P> {
         let mut over = pin!(self.shared.platform().clock().sleep(query.max_wait));
         let (mut is_over, mut has_waited) = (false, false);
         loop {
@@ -143,20 +121,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             if polled.messages > 0 || is_over || !self.view.status.allows(Operation::LongRead) {
                 return Ok(polled);
             }
-            first_of(changed, async {
-                over.as_mut().await;
-                is_over = true;
-            })
-            .await;
+            first_of(changed, then(over.as_mut(), |()| is_over = true)).await;
             has_waited = true;
         }
     }
 
-    async fn poll_once(
-        self: &Rc<Self>,
-        reader: Reader,
-        query: PollQuery,
-    ) -> Result<Polled<BytesOf<P>>, PollError> {
+    async fn poll_once(self: &Rc<Self>, reader: Reader, query: PollQuery) -> PollResult<P> {
         let mut query = self.resolved(query)?;
         loop {
             let (start, end) = self.view.readable(reader)?;

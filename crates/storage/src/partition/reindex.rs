@@ -33,7 +33,7 @@ pub(super) fn begin<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
         if let Some(index) = walk(&task, segment, after).await {
             let index = Rc::new(index);
             task.view.life.keep_index(segment, &index);
-            super::checkpoint::save_sealed(&task, segment, &index, false).await;
+            task.save_sealed(segment, &index, false).await;
         }
         drop(turn);
     });

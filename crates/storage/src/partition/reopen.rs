@@ -30,10 +30,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// See [`ReopenError`].
     pub async fn reopen(&self) -> Result<(Self, OpenReport), ReopenError> {
         if self.fault().is_none() {
-            return Err(match self.inner.appender.borrow().is_closed() {
-                true => ReopenError::Closed,
-                false => ReopenError::NotPoisoned,
-            });
+            let is_closed = self.inner.view.status.holds(Condition::Closed);
+            return Err(if is_closed { ReopenError::Closed } else { ReopenError::NotPoisoned });
         }
         // `Poisoned` is the expected result. While another close is in flight, the files are still locked.
         if matches!(self.close().await, Err(CloseError::Closed))
@@ -43,6 +41,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         let synced = self.inner.appender.borrow().durable();
         self.successor(Some(synced)).await.map_err(ReopenError::Open)
+    }
+
+    /// Closes the partition so that its files can be changed and opened again.
+    pub(super) async fn close_for_change(&self) -> Result<(), OpenError> {
+        self.close().await.map_err(|error| match error {
+            CloseError::Io(error) => error.into(),
+            CloseError::Poisoned(fault) => fault.error.duplicate().into(),
+            CloseError::Closed => OpenError::Locked { path: self.inner.view.place.dir.clone() },
+        })
     }
 
     /// Opens this closed partition again, with the state that is not in its files.

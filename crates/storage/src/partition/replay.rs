@@ -12,7 +12,7 @@ use crate::condition::Condition;
 use crate::config::{LogConfig, Place};
 use crate::dir::PartitionDir;
 use crate::dir::manifest::empty_at;
-use crate::error::{AppendError, CloseError, OpenError};
+use crate::error::{AppendError, OpenError};
 use crate::journal::backlog::Entry;
 use crate::journal::{Journal, Reached};
 use crate::recover::plan::change::Change;
@@ -61,20 +61,18 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());
+        let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
         if inner.link().journal.take_fork(inner.view.place.incarnation)
             && !inner.shared.has_replicas()
+            && let Err(error) = inner.files.record_fork(fork).await
         {
-            let fork = Fork { offset: bounds.end, epoch: bounds.last_timestamp.saturating_add(1) };
-            if let Err(error) = inner.files.record_fork(fork).await {
-                inner.poison(error);
-                report.read_only = true;
-            }
+            inner.poison(error);
         }
         if let Some(why) = doubt {
             partition.inner.poison(why.duplicate());
-            report.read_only = true;
             report.damage.push(OpenDamage::Journal);
         }
+        report.read_only |= partition.fault().is_some();
         Ok((partition, report))
     }
 
@@ -90,13 +88,15 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Plan { runs, end, mut copies, strays, tear, lost, floor_us } = plan;
         let dir = PartitionDir::new(shared.clone(), place.clone().into());
         match keep_batches(&dir, &config, &strays, tear, report).await {
-            Err(OpenError::Io(error)) if error.is_full() => {
-                (opened.fault, report.read_only) = (Some(error), true);
-            }
+            Err(OpenError::Io(error)) if error.is_full() => opened.fault = Some(error),
             kept => kept?,
         }
         let lost = lost.into_iter().map(|gap| (gap.start, gap.end));
         report.damage.extend(lost.map(|(start, end)| OpenDamage::JournaledBatches { start, end }));
+        let recover_to = async |end| match recover(&shared, &place, &config, &[], None).await? {
+            (opened, _) if opened.end.next_offset == end => Ok(opened),
+            _ => Err(OpenError::from(changed(&place))),
+        };
         for Run { start, mut entries } in runs {
             let first_us = entries.first().map(|entry| entry.base_timestamp);
             let last_us = opened.end.last_timestamp;
@@ -107,10 +107,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 opened.close_file().await?;
                 let before_us = first_us.map_or(floor_us, |first| first.saturating_sub(1));
                 change(&dir, &config, Change::SkipTo(empty_at(start, before_us))).await?;
-                opened = recover(&shared, &place, &config, &[], None).await?.0;
-                if opened.end.next_offset != start {
-                    return Err(changed(&place).into());
-                }
+                opened = recover_to(start).await?;
             }
             let run_end = entries.last().map_or(start, |entry| entry.end_offset());
             if canary::is(Canary::SkippedReplay) {
@@ -146,17 +143,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 partition.replayed(drained.err(), reached, report);
                 return Ok(partition);
             }
-            let closed = partition.close().await;
+            let closed = partition.close_for_change().await;
             drained?;
-            closed.map_err(|error| match error {
-                CloseError::Io(error) => error,
-                CloseError::Poisoned(fault) => fault.error.duplicate(),
-                CloseError::Closed => changed(&place),
-            })?;
-            opened = recover(&shared, &place, &config, &[], None).await?.0;
-            if opened.end.next_offset != run_end {
-                return Err(changed(&place).into());
-            }
+            closed?;
+            opened = recover_to(run_end).await?;
         }
         unreachable!("the last run ends the log")
     }
@@ -173,7 +163,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some(error) = failure.filter(|_| self.watermarks().durable() < end) {
             self.inner.poison(error);
         }
-        report.read_only |= self.fault().is_some();
     }
 }
 

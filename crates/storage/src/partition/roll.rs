@@ -21,6 +21,7 @@ use crate::error::{AppendError, CloseError};
 use crate::notice::Notice;
 use crate::resources::FileOf;
 use crate::resources::open_files::Active;
+use crate::resources::scheduler::close_last;
 use crate::segment::index::SparseIndex;
 use crate::segment::set::Facts;
 
@@ -30,7 +31,7 @@ pub(super) async fn seal<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) {
     let end = inner.appender.borrow().appended();
     if let Some(index) = seal_and_begin(inner, end).await {
         inner.pump();
-        super::checkpoint::rolled(inner, end.segment, &index).await;
+        inner.checkpoint_seal(end.segment, &index).await;
         inner.tiering.iter().for_each(|tiering| tiering.schedule_all());
         if inner.policy.get().sealed_bytes.is_some() {
             // The next seal waits for this. The periodic pass retries and reports a failure.
@@ -131,7 +132,7 @@ pub(super) async fn close<P: Platform, A: Answer>(
         Some(fault) => {
             // Whoever stores the mark does so before the next life does. Where it cannot be stored
             // it lags, which is always allowed.
-            let _ = super::checkpoint::close(inner, None).await;
+            let _ = inner.checkpoint_close(None).await;
             Err(CloseError::Poisoned(fault))
         }
         None => close_in_order(inner).await.and(offsets.map_err(CloseError::from)),
@@ -140,13 +141,9 @@ pub(super) async fn close<P: Platform, A: Answer>(
         // The rest of the backlog stays in the journal.
         result = result.and(Err(error.duplicate().into()));
     }
-    let active = inner.file.borrow_mut().take();
     // Polls read through handles of their own: this one is the last, and its lock goes with it.
-    if let Some(Active { file, permit: _permit }) = active
-        && let Some(file) = Rc::into_inner(file)
-    {
-        let closed = file.close().await;
-        result = result.and(closed.map_err(CloseError::from));
+    if let Some(Active { file, permit: _permit }) = inner.file.take() {
+        result = result.and(close_last(Some(file)).await.map_err(CloseError::from));
     }
     // A log that cannot be read at its next opening does not say up to where it was stamped. What is
     // above the ceiling is none of ours.
@@ -161,14 +158,14 @@ pub(super) async fn close<P: Platform, A: Answer>(
 async fn close_in_order<P: Platform, A: Answer>(inner: &Rc<Inner<P, A>>) -> Result<(), CloseError> {
     let end = inner.appender.borrow().appended();
     if inner.is_in_order(end) {
-        return Ok(super::checkpoint::close(inner, Some(end)).await?);
+        return Ok(inner.checkpoint_close(Some(end)).await?);
     }
     if let Err(error) = finish_file(inner, end).await {
-        let _ = super::checkpoint::close(inner, None).await;
+        let _ = inner.checkpoint_close(None).await;
         return Err(error.into());
     }
     inner.record(|appender| appender.sealed(end));
-    super::checkpoint::close(inner, Some(end)).await?;
+    inner.checkpoint_close(Some(end)).await?;
     inner.files.dir.sync().await?;
     Ok(())
 }

@@ -4,8 +4,9 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_format::tier::RemoteSegment;
 use corelog_format::{BatchHeader, IndexEntry};
-use corelog_io::{File, IoError, Open, Platform};
+use corelog_io::{File, IoError, Open, Platform, found};
 
 use super::Partition;
 use super::files::LogFiles;
@@ -34,6 +35,13 @@ pub struct SealedSegment {
     pub last_timestamp: u64,
 }
 
+impl SealedSegment {
+    pub(super) fn of(object: &RemoteSegment) -> Self {
+        let RemoteSegment { base, end, bytes, last_timestamp, .. } = *object;
+        SealedSegment { first_offset: base, end_offset: end, bytes: Some(bytes), last_timestamp }
+    }
+}
+
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// The sealed segments, oldest first. Costs a look into each that was sealed before this
     /// opening, at its first use (its index and the last step of its log), and no I/O later.
@@ -43,15 +51,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Some(remote) = &self.inner.view.remote else { return local };
         let first = self.inner.view.segments.borrow().first();
         let evicted = remote.evicted(first);
-        let evicted = evicted.iter().map(|segment| SealedSegment {
-            first_offset: segment.base,
-            end_offset: segment.end,
-            bytes: Some(segment.bytes),
-            last_timestamp: segment.last_timestamp,
-        });
+        let evicted = evicted.iter().map(SealedSegment::of);
         evicted.chain(local.into_iter().filter(|segment| segment.first_offset >= first)).collect()
     }
 }
+
+type SizedFile<P> = (Rc<FileOf<P>>, u64);
 
 /// The batch at which a walk has reached its offset.
 pub(super) struct Reached {
@@ -90,14 +95,9 @@ impl<P: Platform> LogFiles<P> {
     }
 
     /// A new handle of a segment's log and the file's length, unless the file is missing.
-    pub(super) async fn open_log(
-        &self,
-        segment: u64,
-    ) -> Result<Option<(Rc<FileOf<P>>, u64)>, IoError> {
-        let file = match self.shared.open(&self.log_path(segment), Open::default()).await {
-            Err(error) if error.is_not_found() => return Ok(None),
-            opened => Rc::new(opened?),
-        };
+    pub(super) async fn open_log(&self, segment: u64) -> Result<Option<SizedFile<P>>, IoError> {
+        let opened = found(self.shared.open(&self.log_path(segment), Open::default()).await)?;
+        let Some(file) = opened.map(Rc::new) else { return Ok(None) };
         Ok(Some((Rc::clone(&file), file.len().await?)))
     }
 
@@ -106,7 +106,7 @@ impl<P: Platform> LogFiles<P> {
         let Some(file) = self.open_log(first).await? else {
             return Ok((self.bucket().map(|_| 0), None));
         };
-        let hint = self.stored_index(first).await.and_then(|index| index.entries().last().copied());
+        let hint = self.stored_index(first).await.entries().last().copied();
         let reached = self.walk(&file, first..end, hint).await?;
         let last = reached.filter(|it| it.batch.end_offset() == Some(end));
         Ok((Some(file.1), last.map(|it| it.latest_us)))
@@ -116,7 +116,7 @@ impl<P: Platform> LogFiles<P> {
     /// `hint`, and again at the beginning if that is wrong.
     pub(super) async fn walk(
         &self,
-        (file, len): &(Rc<FileOf<P>>, u64),
+        (file, len): &SizedFile<P>,
         offsets: Range<u64>,
         hint: Option<IndexEntry>,
     ) -> Result<Option<Reached>, IoError> {

@@ -1,7 +1,6 @@
 //! What a backup needs to copy a partition while appends continue.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use corelog_format::{
 };
 use corelog_io::Platform;
 
-use super::{Inner, Partition, checkpoint};
+use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
 use crate::condition::Operation;
 use crate::consumers::CONSUMERS_FILE;
@@ -168,7 +167,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let has_backlog = inner.view.in_backlog(|backlog| backlog.first().is_some());
             let drained = if has_backlog { super::drain::drain(&inner).await } else { Ok(()) };
             // With the mark stored, no recovery rewrites the sealed segments.
-            let mark = checkpoint::now(&inner).await.ok_or(AppendError::Closed)?;
+            let mark = inner.checkpoint_now().await.ok_or(AppendError::Closed)?;
             let ends = inner.appender.borrow().watermarks();
             let (mark, end) =
                 match inner.is_durable_end_unknown.get() && ends.written() > ends.durable() {

@@ -114,11 +114,8 @@ async fn trim<P: Platform, A: Answer>(
     inner.view.tally.add(|c| &c.dropped_segments, segments as u64);
     inner.shared.tell(&Notice::Dropped { start: first, segments });
     inner.repairer.get().inspect(|repairer| repairer.forget_removed());
-    inner
-        .files
-        .unlink(&dropped)
-        .await
-        .map_err(|error| TrimError::Remove { start: first, error })?;
+    let removed = inner.files.unlink(&dropped).await;
+    removed.map_err(|error| TrimError::Remove { start: first, error })?;
     Ok(Trimmed { start: first, segments })
 }
 

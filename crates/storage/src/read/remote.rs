@@ -9,6 +9,7 @@ use bytes::Bytes;
 use corelog_format::tier::{Lost, RemoteSegment, manifest_key};
 use corelog_format::{FileKind, FormatError, FormatErrorKind};
 use corelog_io::store::StoreErrorKind;
+use corelog_io::task::then;
 use corelog_io::{Clock, IoError, IoOp, Platform, Spawn};
 
 use super::LogView;
@@ -246,14 +247,8 @@ impl<'a, P: Platform> Reader<'a, P> {
         let (mut over, mut is_over) = (pin!(clock.sleep(timeout)), false);
         loop {
             let segment = self.object.segment;
-            if segment.end > 0
-                && self
-                    .remote
-                    .known
-                    .borrow()
-                    .holding(segment.base)
-                    .is_some_and(|now| *now != segment)
-            {
+            let listed = self.remote.known.borrow().holding(segment.base).copied();
+            if segment.end > 0 && listed.is_some_and(|now| now != segment) {
                 // It was uploaded again, so the partition repeats the poll.
                 return Err(PollError::Fetching);
             }
@@ -294,12 +289,8 @@ impl<'a, P: Platform> Reader<'a, P> {
                     None => clock.sleep(PAUSE).await,
                 }
             };
-            let expired = async {
-                over.as_mut().await;
-                is_over = true;
-            };
-            first_of(first_of(changed, self.view.status.refused(Operation::LongRead)), expired)
-                .await;
+            let changed = first_of(changed, self.view.status.refused(Operation::LongRead));
+            first_of(changed, then(over.as_mut(), |()| is_over = true)).await;
         }
     }
 

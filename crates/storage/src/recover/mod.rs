@@ -25,7 +25,7 @@ pub(crate) use survey::bucket::published;
 use std::rc::Rc;
 
 use corelog_format::{JournalTear, Mark};
-use corelog_io::{Clock, File, IoError, IoOp, Platform};
+use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use self::execute::Executor;
 use self::plan::change::Change;
@@ -39,6 +39,7 @@ use crate::dir::manifest::{MANIFEST_FILE, Marker};
 use crate::dir::{DirReader, PartitionDir};
 use crate::error::OpenError;
 use crate::journal::backlog::Entry;
+use crate::resources::scheduler::close_last;
 use crate::resources::{FileOf, Shared};
 use crate::segment::index::SparseIndex;
 
@@ -63,13 +64,8 @@ pub(crate) struct Opened<P: Platform> {
 impl<P: Platform> Opened<P> {
     /// Releases the active segment's lock, before the log is changed or recovered again.
     pub(crate) async fn close_file(&mut self) -> Result<(), IoError> {
-        close(self.file.take()).await
+        close_last(self.file.take()).await
     }
-}
-
-async fn close<F: File>(file: Option<Rc<F>>) -> Result<(), IoError> {
-    let Some(file) = file.and_then(Rc::into_inner) else { return Ok(()) };
-    file.close().await
 }
 
 /// Recovers or creates the log. `journaled` is what the journal holds of it, and `synced` how far the

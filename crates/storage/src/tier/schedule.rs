@@ -2,7 +2,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::future::Future;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
@@ -115,19 +114,12 @@ impl<P: Platform> Tier<P> {
                 self.platform.spawn().yield_now().await;
             }
         }
-        let TierStats { lag_segments, lag_bytes, lag_us, remote_bytes, failing_partitions, .. } =
-            sum;
         self.count(|stats| {
-            *stats = TierStats {
-                lag_segments,
-                lag_bytes,
-                lag_us,
-                remote_bytes,
-                failing_partitions,
-                diverged_partitions: sum.diverged_partitions,
-                damaged_objects: sum.damaged_objects,
-                ..*stats
-            };
+            (stats.lag_segments, stats.lag_bytes) = (sum.lag_segments, sum.lag_bytes);
+            (stats.lag_us, stats.remote_bytes) = (sum.lag_us, sum.remote_bytes);
+            stats.failing_partitions = sum.failing_partitions;
+            stats.diverged_partitions = sum.diverged_partitions;
+            stats.damaged_objects = sum.damaged_objects;
         });
         at
     }

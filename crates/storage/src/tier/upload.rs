@@ -5,7 +5,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use corelog_format::tier::{RemoteSegment, Summary, Walk};
+use corelog_format::tier::{RemoteSegment, Summary};
 use corelog_format::{FileKind, IndexEntry, checksum};
 use corelog_io::store::{Request, StoreError};
 use corelog_io::{File, IoError, IoOp, Platform, Spawn, align_up};
@@ -24,10 +24,8 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct Local<'a, F> {
     pub(crate) file: F,
     pub(crate) path: &'a Path,
-    pub(crate) incarnation: u64,
-    pub(crate) partition_id: u32,
     /// Its offsets, its length and the owner's generation.
-    pub(crate) segment: RemoteSegment,
+    pub(crate) object: Object,
     /// The local index, which leads past damage.
     pub(crate) hints: Vec<IndexEntry>,
     /// False once the upload is no longer wanted.
@@ -46,9 +44,9 @@ impl<P: Platform> Tier<P> {
         local: &Local<'_, F>,
     ) -> Result<RemoteSegment, TierError> {
         self.attempts.update(|count| count + 1);
-        let segment = RemoteSegment { attempt: self.attempts.get(), ..local.segment };
+        let segment = RemoteSegment { attempt: self.attempts.get(), ..local.object.segment };
         let (key, part_bytes) =
-            (segment.key(local.incarnation, FileKind::Log), self.config.part_bytes);
+            (segment.key(local.object.incarnation, FileKind::Log), self.config.part_bytes);
         let mut upload = match segment.bytes > part_bytes as u64 {
             true => Some(self.store.upload(&key).await?),
             false => None,
@@ -71,7 +69,7 @@ impl<P: Platform> Tier<P> {
         if let Some(lost) = summary.lost.as_ref().filter(|lost| lost.why.is_newer_format()) {
             return Err(crate::error::newer_format(local.path.to_owned(), lost.why).into());
         }
-        let index = self.store.put(&segment.key(local.incarnation, FileKind::Index), index);
+        let index = self.store.put(&segment.key(local.object.incarnation, FileKind::Index), index);
         for part in sent {
             part.await.ok_or(TierError::Closed)?;
         }
@@ -150,8 +148,7 @@ pub(super) fn describe(
 
 impl<F: File> Local<'_, F> {
     fn summary(&self) -> Summary {
-        let RemoteSegment { base, end, bytes, .. } = self.segment;
-        Summary::new(Walk::new(self.partition_id, base..end, 0..bytes, self.hints.clone()))
+        Summary::new(self.object.walk(self.hints.clone()))
     }
 
     /// Reads the next `len` bytes into `summary` and `take`.
@@ -179,7 +176,7 @@ impl<F: File> Local<'_, F> {
     /// Reads the file again. A bad read of a good file must not replace that file.
     async fn confirm(&self, checksum: u64) -> Result<(), TierError> {
         let mut again = self.summary();
-        self.read(&mut again, self.segment.bytes, |_| {}).await?;
+        self.read(&mut again, self.object.segment.bytes, |_| {}).await?;
         let is_same = again.finish() == checksum;
         is_same.then_some(()).ok_or_else(|| self.unstable("two reads returned different bytes"))
     }

@@ -8,7 +8,6 @@ mod panic_guard;
 mod shortcut;
 
 use std::cell::Cell;
-use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -284,7 +283,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 self.cache_written();
                 self.give_up_unwritten();
                 if moved && self.config.enforce_fsync {
-                    super::checkpoint::durable_moved(self);
+                    self.durable_moved();
                 }
             }
             Err(error) => {
@@ -322,7 +321,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         };
         self.appender.borrow_mut().synced(synced.is_ok().then_some(mark));
         match synced {
-            Ok(()) => super::checkpoint::durable_moved(self),
+            Ok(()) => self.durable_moved(),
             // A failed sync may have dropped the data, so it is never retried.
             Err(error) => self.poison(error),
         }

@@ -39,7 +39,7 @@ impl<P: Platform, A: Answer> Drop for Watch<P, A> {
         drop(appender);
         let text = "a task of the partition panicked: please report it";
         let dir = &self.inner.view.place.dir;
-        self.inner.poison(IoError::new(IoOp::Write, dir, std::io::Error::other(text)));
+        self.inner.poison(IoError::other(IoOp::Write, dir, text));
         self.inner.pump_apart();
     }
 }

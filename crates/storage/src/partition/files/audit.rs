@@ -1,6 +1,6 @@
 //! Verifies a partition's files and objects, bypassing every cache.
 
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::ops::Range;
 
 use corelog_format::parse_file_name;
@@ -9,11 +9,11 @@ use corelog_io::{IoError, IoOp, Platform};
 
 use super::LogFiles;
 use crate::condition::Operation;
+use crate::dir::DirReader;
 use crate::error::{PollError, newer_format};
 use crate::resources::scheduler::IoClass;
 use crate::segment::audit::Audit;
-use crate::segment::index::{self, SparseIndex};
-use crate::segment::set::index_path;
+use crate::segment::index::SparseIndex;
 use crate::tier::TierError;
 
 impl<P: Platform> LogFiles<P> {
@@ -41,16 +41,13 @@ impl<P: Platform> LogFiles<P> {
         (offsets, bytes): (Range<u64>, u64),
         pace: impl AsyncFn(u64) -> Result<(), IoError>,
     ) -> Result<Audit, IoError> {
-        let hints = self.stored_index(offsets.start).await.unwrap_or_default();
+        let hints = self.stored_index(offsets.start).await.entries().to_vec();
         let Some((file, len)) = self.open_log(offsets.start).await? else {
             return Ok(Audit::default());
         };
         let path = self.log_path(offsets.start);
-        let extent = (offsets, bytes.min(len));
-        let file = self.shared.scheduled(class, file);
-        let audit =
-            Audit::of_file(&file, self.place.partition_id, extent, hints.entries().to_vec(), pace)
-                .await?;
+        let (file, extent) = (self.shared.scheduled(class, file), (offsets, bytes.min(len)));
+        let audit = Audit::of_file(&file, self.place.partition_id, extent, hints, pace).await?;
         audit.newer.map_or(Ok(audit), |why| Err(newer_format(path, why)))
     }
 
@@ -61,9 +58,8 @@ impl<P: Platform> LogFiles<P> {
         extent: (Range<u64>, u64),
     ) -> Result<Audit, IoError> {
         let audit = async || self.audit(class, extent.clone(), self.unpaced()).await;
-        Audit::confirmed(extent.0.clone(), audit)
-            .await?
-            .ok_or_else(|| self.unstable(extent.0.start))
+        let confirmed = Audit::confirmed(extent.0.clone(), audit).await?;
+        confirmed.ok_or_else(|| self.unstable(extent.0.start))
     }
 
     /// The same for the whole file that should hold `offsets`.
@@ -71,10 +67,9 @@ impl<P: Platform> LogFiles<P> {
         self.audit_twice(IoClass::Repair, (offsets, u64::MAX)).await
     }
 
-    /// The index file of `segment`, if it is readable.
-    pub(crate) async fn stored_index(&self, segment: u64) -> Option<SparseIndex> {
-        let opened = self.shared.open(&index_path(&self.place.dir, segment), index::OPEN).await;
-        index::load(opened, self.config.index_step).await
+    /// The index file of `segment`; empty if it cannot be read.
+    pub(crate) async fn stored_index(&self, segment: u64) -> SparseIndex {
+        DirReader::new(&self.dir).index(segment, self.config.index_step).await
     }
 
     /// The sound batches of all sealed files that may hold some of `offsets`.
@@ -97,8 +92,7 @@ impl<P: Platform> LogFiles<P> {
     }
 
     pub(crate) fn unstable(&self, segment: u64) -> IoError {
-        let why = io::Error::other("two reads returned different bytes");
-        IoError::new(IoOp::Read, self.log_path(segment), why)
+        IoError::other(IoOp::Read, self.log_path(segment), "two reads returned different bytes")
     }
 
     /// If a poll's `error` reports damage or a missing file: the segment, and the offset after the damage.

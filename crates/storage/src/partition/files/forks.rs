@@ -12,11 +12,8 @@ impl<P: Platform> LogFiles<P> {
 
     /// Stores `fork` durably, unless a stored one implies it.
     pub(crate) async fn record_fork(&self, fork: Fork) -> Result<(), IoError> {
-        if !self
-            .forks()
-            .iter()
-            .any(|known| known.offset <= fork.offset && known.epoch >= fork.epoch)
-        {
+        let implies = |known: &Fork| known.offset <= fork.offset && known.epoch >= fork.epoch;
+        if !self.forks().iter().any(implies) {
             self.dir.record(&fork.file_name()).await?;
             self.forks.borrow_mut().push(fork);
         }

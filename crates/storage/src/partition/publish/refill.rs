@@ -108,23 +108,16 @@ impl<P: Platform> Round<'_, P> {
         self.state.is_swept = false;
         if let Err(error) = Box::pin(self.upload_range(offsets.clone(), &mut objects)).await {
             // They would not count as garbage while the range is damaged.
-            let keys = objects.iter().flat_map(|it| {
-                [FileKind::Log, FileKind::Index]
-                    .map(|kind| it.key(self.log.place.incarnation, kind))
-            });
-            for key in keys {
-                tier.store.delete(&key).await?;
+            for kind in [FileKind::Log, FileKind::Index] {
+                for object in &objects {
+                    tier.store.delete(&object.key(self.log.place.incarnation, kind)).await?;
+                }
             }
             return Err(error);
         }
         let start = self.log.visible_start.get();
         let lost = objects.iter().find(|it| it.is_damaged && it.end > start).map(|it| it.base);
-        self.publish_with(|segments| {
-            let first = segments.partition_point(|listed| listed.end <= offsets.start);
-            let end = segments.partition_point(|listed| listed.base < offsets.end);
-            segments.splice(first..end, objects);
-        })
-        .await?;
+        self.publish_instead(offsets.clone(), objects).await?;
         self.remote.suspects.borrow_mut().remove(&offsets.start);
         match lost {
             Some(segment) => self.log.shared.tell(&Notice::UploadedDamaged { segment }),
@@ -168,13 +161,9 @@ impl<P: Platform> Round<'_, P> {
                     next = offsets_of(header).end;
                 }
             }
-            let segment = RemoteSegment {
-                base,
-                end: next,
-                generation: self.may_write()?,
-                last_timestamp,
-                ..Default::default()
-            };
+            let (end, generation) = (next, self.may_write()?);
+            let segment =
+                RemoteSegment { base, end, generation, last_timestamp, ..Default::default() };
             objects.push(tier.upload_bytes(log.object(segment), bytes.into()).await?);
         }
         Ok(())

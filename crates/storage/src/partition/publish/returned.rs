@@ -105,12 +105,7 @@ impl<P: Platform> Round<'_, P> {
         if !is_same_history || !file.covers(&object, base..end) {
             return Ok(false);
         }
-        let sealed = SealedSegment {
-            first_offset: base,
-            end_offset: end,
-            bytes: Some(file.bytes),
-            last_timestamp,
-        };
+        let sealed = SealedSegment { bytes: Some(file.bytes), ..SealedSegment::of(&segment) };
         self.replace_by(segment, &[sealed], file).await.map(|()| true)
     }
 }

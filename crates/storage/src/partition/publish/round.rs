@@ -102,17 +102,14 @@ impl<P: Platform> Tiering<P> {
     }
 
     fn must_publish(&self, stored: &Stored) -> bool {
+        let has_changed = |offsets: Vec<_>| stored.offsets_checksum != checksum_of(&offsets);
         stored.is_outdated
             || match stored.inherited {
                 Some(_) => !self.tier.ownership.is_provisional(),
                 None => stored.start < self.remote.known.borrow().start,
             }
             || (is_over(self.tier.config.offsets_every, stored.at_us, self.tier.now_us())
-                && self
-                    .log
-                    .host()
-                    .offsets()
-                    .is_some_and(|it| stored.offsets_checksum != checksum_of(&it)))
+                && self.log.host().offsets().is_some_and(has_changed))
     }
 
     pub(super) async fn round(self: &Rc<Self>) -> Result<(), TierError> {
@@ -136,7 +133,7 @@ pub(super) fn checksum_of(offsets: &[OffsetEntry]) -> u64 {
 }
 
 pub(super) fn unmeasured(path: &Path) -> TierError {
-    IoError::new(IoOp::Read, path, std::io::Error::other("the segment cannot be measured")).into()
+    IoError::other(IoOp::Read, path, "the segment cannot be measured").into()
 }
 
 pub(super) struct Round<'a, P: Platform> {
@@ -219,8 +216,7 @@ impl<P: Platform> Round<'_, P> {
         match sealed.iter().position(|segment| self.repairer.expects_repair(segment.first_offset)) {
             // The next look at the partition tries again.
             Some(0) => return Err(TierError::Closed),
-            Some(sound) => sealed.truncate(sound),
-            None => {}
+            sound => sealed.truncate(sound.unwrap_or(usize::MAX)),
         }
         sealed.truncate(ROUND_SEGMENTS.saturating_sub(self.state.pending.len()));
         sealed.retain(|segment| {
@@ -258,27 +254,15 @@ impl<P: Platform> Round<'_, P> {
         let is_returned = self.remote.returned.borrow().contains(&base);
         let is_wanted =
             || self.may_write().is_ok() && (is_returned || base >= log.segments.borrow().first());
-        let hints = log.stored_index(base).await.unwrap_or_default();
+        let hints = log.stored_index(base).await.entries().to_vec();
         let path = log.log_path(base);
         let file = log.shared.open(&path, Open::default()).await?;
         let bytes = sealed.bytes.ok_or_else(|| unmeasured(&path))?;
         let (end, last_timestamp) = (sealed.end_offset, sealed.last_timestamp);
-        let local = Local {
-            file: log.shared.scheduled(IoClass::Upload, file),
-            path: &path,
-            incarnation: log.place.incarnation,
-            partition_id: log.place.partition_id,
-            segment: RemoteSegment {
-                base,
-                end,
-                generation,
-                bytes,
-                last_timestamp,
-                ..Default::default()
-            },
-            hints: hints.entries().to_vec(),
-            is_wanted: &is_wanted,
-        };
+        let segment =
+            RemoteSegment { base, end, generation, bytes, last_timestamp, ..Default::default() };
+        let (file, object) = (log.shared.scheduled(IoClass::Upload, file), log.object(segment));
+        let local = Local { file, path: &path, object, hints, is_wanted: &is_wanted };
         is_wanted().then_some(()).ok_or(TierError::Closed)?;
         let uploaded = tier.upload(&local).await?;
         tier.count(|stats| {
@@ -295,19 +279,22 @@ impl<P: Platform> Round<'_, P> {
 
     /// Writes the manifest with the pending segments, the log's start and the consumer offsets.
     pub(super) async fn publish(&mut self) -> Result<(), TierError> {
-        self.publish_with(|_| {}).await
+        self.publish_instead(0..0, Vec::new()).await
     }
 
-    /// As [`Round::publish`], after a `change` of the published segments.
-    pub(super) async fn publish_with(
+    /// As [`Round::publish`], with `objects` in place of the segments that hold `offsets`.
+    pub(super) async fn publish_instead(
         &mut self,
-        change: impl FnOnce(&mut Vec<RemoteSegment>),
+        offsets: Range<u64>,
+        objects: Vec<RemoteSegment>,
     ) -> Result<(), TierError> {
         let (log, tier, generation) = (self.log, self.tier, self.may_write()?);
         let unread = || TierError::unavailable("the last write of the manifest has failed");
         let stored = self.state.stored.take().ok_or_else(unread)?;
         let mut manifest = self.remote.known.borrow().clone();
-        change(&mut manifest.segments);
+        let first = manifest.segments.partition_point(|listed| listed.end <= offsets.start);
+        let end = manifest.segments.partition_point(|listed| listed.base < offsets.end);
+        manifest.segments.splice(first..end, objects);
         manifest.segments.extend(&self.state.pending);
         let listed = manifest.segments.len();
         manifest.trim(manifest.start.max(stored.start));
@@ -325,11 +312,8 @@ impl<P: Platform> Round<'_, P> {
         let is_confirmed = stored.inherited.is_some() && !is_provisional;
         self.state.is_swept &= !has_dropped && !is_confirmed && !self.state.has_strays;
         let key = manifest_key(manifest.incarnation);
-        let version = match tier
-            .store
-            .put_if(&key, manifest.encode().into(), stored.version.as_ref())
-            .await
-        {
+        let write = tier.store.put_if(&key, manifest.encode().into(), stored.version.as_ref());
+        let version = match write.await {
             // A read tells whose write won.
             Err(error) if error.kind == StoreErrorKind::Conflict => {
                 self.reconcile().await?;

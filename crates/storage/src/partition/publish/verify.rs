@@ -176,12 +176,7 @@ impl<P: Platform> Round<'_, P> {
             }
             uploads.push(upload);
         }
-        self.publish_with(|segments| {
-            if let Some(at) = segments.iter().position(|listed| *listed == segment) {
-                segments.splice(at..=at, uploads);
-            }
-        })
-        .await?;
+        self.publish_instead(segment.base..segment.end, uploads).await?;
         self.remote.suspects.borrow_mut().remove(&segment.base);
         self.object_repaired(segment.base);
         Ok(())

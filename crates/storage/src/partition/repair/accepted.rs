@@ -24,7 +24,8 @@ impl<P: Platform> Repairer<P> {
         let _marker = self.log.marks.take().await.ok_or(AppendError::Closed)?;
         if !self.log.gaps.covers(&offsets) {
             self.log.dir.record(&gap_file_name(&offsets)).await.map_err(LogError::NotRecorded)?;
-            self.log.shared.tell(&Notice::LossAccepted { start: offsets.start, end: offsets.end });
+            let Range { start, end } = offsets;
+            self.log.shared.tell(&Notice::LossAccepted { start, end });
             self.log.gaps.record(offsets);
         }
         Ok(())

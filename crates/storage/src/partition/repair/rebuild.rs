@@ -1,26 +1,24 @@
 //! Builds a new file from a segment's sound batches and fetched ones, and puts it in the segment's place.
 
 use std::ops::Range;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_format::gap_file_name;
 use corelog_format::tier::{Summary, Walk};
-use corelog_io::{Buf, Clock, File, IoError, Open, Platform, align_down, align_up};
+use corelog_io::{Clock, File, IoError, Open, Platform, align_down, align_up};
 
 use super::Repairer;
 use super::source::Gap;
 use crate::canary::{self, Canary};
-use crate::dir::read_range;
 use crate::dir::swap::TEMPORARY_FILE;
+use crate::dir::{read_range, write_padded};
 use crate::notice::Notice;
-use crate::partition::checkpoint;
 use crate::partition::files::LogFiles;
-use crate::repair_source::{RepairError, SourceError};
-use crate::resources::FileOf;
-use crate::resources::scheduler::{IoClass, Transfer};
+use crate::repair_source::RepairError;
+use crate::repair_source::SourceError::{Damaged, Deleted, Diverged};
+use crate::resources::scheduler::{IoClass, Scheduled};
 use crate::segment::audit::{Audit, READ_BYTES, offsets_of};
 use crate::segment::index::SparseIndex;
 use crate::segment::set::Facts;
@@ -49,9 +47,8 @@ impl<P: Platform> Repairer<P> {
         // Nothing is sealed or copied in vain. This also waits for the bucket's segments to be known.
         match Gap::new(self, lost.clone()).fetch(lost.start).await {
             // Later missing files may have sound copies.
-            Err(SourceError::Damaged)
-                if log.listed(lost.start).is_some_and(|same| same.end < offsets.end) => {}
-            Err(SourceError::Damaged | SourceError::Deleted)
+            Err(Damaged) if log.listed(lost.start).is_some_and(|same| same.end < offsets.end) => {}
+            Err(Damaged | Deleted)
                 if self.obtainable(&audit, offsets.clone()).await < offsets.end => {}
             Err(why) => return Err(RepairError::Source { offsets: lost, why }),
             Ok(_) => {}
@@ -85,12 +82,7 @@ impl<P: Platform> Repairer<P> {
             let audit = std::mem::take(&mut audit);
             next = match self.replace(next..end, &audit).await {
                 Ok(reached) => reached,
-                Err(
-                    error @ RepairError::Source {
-                        why: SourceError::Damaged | SourceError::Deleted,
-                        ..
-                    },
-                ) => {
+                Err(error @ RepairError::Source { why: Damaged | Deleted, .. }) => {
                     result = result.and(Err(error));
                     self.obtainable(&audit, next..end).await
                 }
@@ -129,14 +121,9 @@ impl<P: Platform> Repairer<P> {
         let file =
             log.dir.recreate(TEMPORARY_FILE, Open { write: true, ..Open::default() }).await?;
         drop(marker);
-        let summary = Summary::new(Walk::new(
-            log.place.partition_id,
-            offsets.clone(),
-            0..u64::MAX,
-            Vec::new(),
-        ));
-        let path = log.dir.path(TEMPORARY_FILE);
-        let output = Output { repairer: self, log, file, path, summary, unwritten: Vec::new() };
+        let walk = Walk::new(log.place.partition_id, offsets.clone(), 0..u64::MAX, Vec::new());
+        let (file, summary) = (log.shared.scheduled(IoClass::Repair, file), Summary::new(walk));
+        let output = Output { repairer: self, log, file, summary, unwritten: Vec::new() };
         let built = output.build(offsets.clone(), audit).await;
         let marker = log.marks.take().await.ok_or(RepairError::Postponed)?;
         let is_held = log.is_pinned() || Arc::strong_count(&self.holds) > 1;
@@ -150,7 +137,7 @@ impl<P: Platform> Repairer<P> {
         }
         drop(marker);
         let (end, index) = installed?;
-        checkpoint::save_sealed(log, offsets.start, &index, false).await;
+        log.save_sealed(offsets.start, &index, false).await;
         Ok(end)
     }
 
@@ -188,8 +175,7 @@ impl<P: Platform> Repairer<P> {
 struct Output<'a, P: Platform> {
     repairer: &'a Repairer<P>,
     log: &'a LogFiles<P>,
-    file: FileOf<P>,
-    path: PathBuf,
+    file: Scheduled<P>,
     summary: Summary,
     unwritten: Vec<u8>,
 }
@@ -197,13 +183,17 @@ struct Output<'a, P: Platform> {
 impl<P: Platform> Output<'_, P> {
     async fn build(mut self, offsets: Range<u64>, audit: &Audit) -> Result<Summary, RepairError> {
         let (log, mut next) = (self.log, offsets.start);
-        let original = log.log_path(offsets.start);
         if audit.bytes > 0 {
             self.file.allocate(align_up(audit.bytes)).await?;
         }
         for run in &audit.runs {
             self.fetch(next..run.offsets.start, u64::MAX).await?;
-            self.copy(&log.shared.open(&original, Open::default()).await?, &run.positions).await?;
+            let from = log.shared.open(&log.log_path(offsets.start), Open::default()).await?;
+            let from = log.shared.scheduled(IoClass::Repair, from);
+            for at in run.positions.clone().step_by(READ_BYTES as usize) {
+                let end = run.positions.end.min(at + READ_BYTES);
+                self.push(&read_range(&from, at..end).await?).await?;
+            }
             next = run.offsets.end;
         }
         // A replica's damaged segment may stand for a hole of any length.
@@ -237,15 +227,12 @@ impl<P: Platform> Output<'_, P> {
     /// Appends the batches of `offsets` from a source, until the file has `bytes_max`. Returns their end.
     async fn fetch(&mut self, offsets: Range<u64>, bytes_max: u64) -> Result<u64, RepairError> {
         let mut next = offsets.start;
-        if offsets.is_empty() {
-            return Ok(next);
-        }
         let mut gap = Gap::new(self.repairer, offsets.clone());
         while next < offsets.end {
             let failed = |why| RepairError::Source { offsets: offsets.clone(), why };
             for (header, batch) in gap.fetch(next).await.map_err(failed)? {
                 if header.base_offset != next {
-                    return Err(failed(SourceError::Diverged));
+                    return Err(failed(Diverged));
                 }
                 self.push(&batch).await?;
                 next = offsets_of(&header).end;
@@ -255,18 +242,6 @@ impl<P: Platform> Output<'_, P> {
             }
         }
         Ok(next)
-    }
-
-    async fn copy(&mut self, from: &FileOf<P>, positions: &Range<u64>) -> Result<(), IoError> {
-        for at in positions.clone().step_by(READ_BYTES as usize) {
-            let len = READ_BYTES.min(positions.end - at);
-            let read = || read_range(from, at..at + len);
-            let read =
-                self.log.shared.schedule((IoClass::Repair, Transfer::Read), len as usize, read);
-            let bytes = read.await?;
-            self.push(&bytes).await?;
-        }
-        Ok(())
     }
 
     async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {
@@ -281,20 +256,9 @@ impl<P: Platform> Output<'_, P> {
     }
 
     /// Writes the first `len` unwritten bytes, and pads the last block.
-    async fn write(&mut self, mut len: usize) -> Result<(), IoError> {
-        while len > 0 {
-            let mut buf = self.log.shared.alloc_up_to(len, &self.path).await?;
-            let (at, taken) =
-                (self.summary.bytes - self.unwritten.len() as u64, len.min(buf.as_ref().len()));
-            buf.as_mut()[..taken].copy_from_slice(self.unwritten.drain(..taken).as_slice());
-            buf.as_mut()[taken..].fill(0);
-            let bytes = buf.freeze(align_up(taken as u64) as usize);
-            self.log
-                .shared
-                .write_at((IoClass::Repair, Transfer::Write), &self.file, bytes, at)
-                .await?;
-            len -= taken;
-        }
-        Ok(())
+    async fn write(&mut self, len: usize) -> Result<(), IoError> {
+        let at = self.summary.bytes - self.unwritten.len() as u64;
+        let (bytes, path) = (self.unwritten.drain(..len), self.log.dir.path(TEMPORARY_FILE));
+        write_padded(&self.log.shared, (&self.file, &path), bytes.as_slice(), at).await
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_format::tier::{Found, Walk};
+use corelog_format::tier::{Fork, Found, Walk};
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_io::{Clock, Platform};
 
@@ -217,13 +217,10 @@ impl<'a, P: Platform> Gap<'a, P> {
         }
         // The bucket's segments were checked against the forks when they were adopted, and
         // replicas share one committed history.
+        let follows = |fork: &Fork| (agreed..self.offsets.end).contains(&fork.offset);
         let is_forked = !self.log.shared.has_replicas()
             && matches!(source, Source::Embedder(_))
-            && self
-                .log
-                .forks()
-                .iter()
-                .any(|fork| (agreed..self.offsets.end).contains(&fork.offset));
+            && self.log.forks().iter().any(follows);
         if is_forked { Err(SourceError::Diverged) } else { Ok(()) }
     }
 }

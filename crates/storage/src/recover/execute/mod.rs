@@ -8,14 +8,15 @@ use corelog_format::{Mark, SegmentNote, altered_file_name, index_file_name, segm
 use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up};
 
 use self::rewrite::Rewriter;
+use super::OpenReport;
 use super::step::{COPY_FILE, COPY_INTENT, Step};
-use super::{OpenReport, close};
 use crate::canary::{self, Canary};
 use crate::config::LogConfig;
 use crate::dir::manifest::Marker;
 use crate::dir::{Content, Create, DirReader, PartitionDir};
 use crate::error::OpenError;
 use crate::resources::FileOf;
+use crate::resources::scheduler::close_last;
 use crate::segment::index;
 
 pub(super) struct Executor<'a, P: Platform> {
@@ -163,7 +164,7 @@ impl<'a, P: Platform> Executor<'a, P> {
     }
 
     async fn close(&mut self) -> Result<(), IoError> {
-        close(self.active.take().map(|(_, file)| file)).await
+        close_last(self.active.take().map(|(_, file)| file)).await
     }
 
     /// The active file, or a new handle without a lock.

@@ -115,7 +115,7 @@ impl<'a, P: Platform> Rewriter<'a, P> {
     async fn write(&mut self, len: usize) -> Result<(), IoError> {
         let (bytes, at) = (self.unwritten.drain(..len), self.start);
         self.start += len as u64;
-        write_padded(&self.dir.shared, (&self.file, &self.path), bytes.as_slice(), at).await
+        write_padded(&self.dir.shared, (&*self.file, &self.path), bytes.as_slice(), at).await
     }
 
     /// One block, padded with zeros. No checksum covers a part of a batch, so two reads must agree.

@@ -67,9 +67,12 @@ impl<P: Platform> File for Scheduled<P> {
     }
 
     async fn close(self) -> Result<(), IoError> {
-        match Rc::into_inner(self.file) {
-            Some(file) => file.close().await,
-            None => Ok(()),
-        }
+        close_last(Some(self.file)).await
     }
+}
+
+/// Closes `file`, if this is its last handle.
+pub(crate) async fn close_last<F: File>(file: Option<Rc<F>>) -> Result<(), IoError> {
+    let Some(file) = file.and_then(Rc::into_inner) else { return Ok(()) };
+    file.close().await
 }

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use corelog_io::{Clock, Platform, Spawn};
 
+pub(crate) use self::file::{Scheduled, close_last};
 pub use class::{IoClass, IoQueueStats};
 pub use device::Devices;
 pub(crate) use estimate::Capacity;

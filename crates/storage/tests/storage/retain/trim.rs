@@ -435,7 +435,7 @@ fn sealed_segments_tell_their_length_and_age() {
                 _ => {}
             }
             let log = open(sim.platform(), small_segments()).await;
-            sim.disk().inject(Fault::fail(errno::EMFILE).of(IoOp::Open).on(".log"));
+            sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on(".log"));
             let told = log.sealed_segments().await;
             assert_eq!((told[0].bytes, told.len()), (None, 3), "an error holds up no other");
             let before = sim.disk().bytes(IoOp::Read);
