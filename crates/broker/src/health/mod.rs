@@ -25,6 +25,9 @@ const FAILURE_COUNTS_FOR: Duration = Duration::from_secs(3);
 const FREE_BYTES_MIN: u64 = 1 << 20;
 /// Reasons in one response.
 const REASONS_MAX: usize = 20;
+/// A member of a cluster cannot take a bucket over.
+const DIVERGED_MEMBER: &str = "the bucket holds other messages; start this node on an empty \
+    directory and tier prefix, and replace it in the cluster";
 
 /// What readiness depends on besides the engine's statistics.
 #[derive(Default)]
@@ -95,16 +98,17 @@ impl Health {
             reasons.push(reason.to_owned());
         }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
-        let blocked = partitions().filter_map(|(id, it)| match it.condition.verdict(Operation::Ready) {
-        Verdict::Proceed | Verdict::Wait(_) => None,
-        Verdict::Fail(Condition::Diverged) if corelog_cluster::is_member(data) => Some(format!(
-            "{id}: the bucket holds other messages; start this node on an empty directory and \
-                     tier prefix, and replace it in the cluster")),
-        Verdict::Fail(why) => {
-            let (dir, end) = (directory(id), it.watermarks.appended());
+        let blocked = partitions().filter_map(|(id, partition)| {
+            let why = match partition.condition.verdict(Operation::Ready) {
+                Verdict::Proceed | Verdict::Wait(_) => return None,
+                Verdict::Fail(Condition::Diverged) if corelog_cluster::is_member(data) => {
+                    DIVERGED_MEMBER.to_owned()
+                }
+                Verdict::Fail(why) => why.to_string(),
+            };
+            let (dir, end) = (directory(id), partition.watermarks.appended());
             Some(format!("{id} in {}, at offset {end}: {why}", dir.display()))
-        }
-    });
+        });
         reasons.extend(failed.chain(blocked).take(REASONS_MAX));
         reasons
     }

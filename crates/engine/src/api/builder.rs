@@ -376,6 +376,8 @@ impl EngineBuilder {
         refuse_if_lost(&dir, self.rules.strict)?;
         discard::expire(&dir).map_err(OpenError::Directory)?;
         let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
+        discard::expire_unless_about(&dir, catalog.model().claim())
+            .map_err(OpenError::Directory)?;
         if (self.tier.is_some() || self.is_tier_paused)
             && let Some(saved) = saved::load(&dir)
         {

@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use corelog_format::QUARANTINE_DIR;
-use corelog_io::{Disk, File, IoError, Platform};
+use corelog_format::{QUARANTINE_DIR, altered_file_name};
+use corelog_io::{Disk, File, IoError, Platform, found};
 
 use super::{Content, DirReader, PartitionDir, read_range};
 use crate::resources::FileOf;
@@ -40,6 +40,21 @@ impl<P: Platform> PartitionDir<P> {
         self.sync_quarantine().await.map(|()| self.path(&name))
     }
 
+    /// Stores an altered tail. The copy of an earlier one at this `offset` gets a number.
+    pub(crate) async fn keep_altered(
+        &self,
+        offset: u64,
+        tail: Content<'_, FileOf<P>>,
+    ) -> Result<PathBuf, IoError> {
+        let name = format!("{QUARANTINE_DIR}/{}", altered_file_name(offset));
+        if let Some(earlier) = found(DirReader::new(self).open(&name).await)?
+            && !matches!(&tail, Content::Copy(file, at) if is_copy(&earlier, *file, at).await?)
+        {
+            self.rename(&name, &self.copies(&format!("{offset:020}.log.altered")).await?.1).await?;
+        }
+        self.keep(&altered_file_name(offset), tail).await
+    }
+
     /// Stores `range` of `file` as a numbered copy of `stem`. Copies of other bytes stay.
     pub(crate) async fn keep_part(
         &self,
@@ -49,11 +64,9 @@ impl<P: Platform> PartitionDir<P> {
     ) -> Result<PathBuf, IoError> {
         let (copies, mut name) = self.copies(stem).await?;
         for copy in copies {
-            match is_copy(&DirReader::new(self).open(&copy).await?, file, &range).await {
-                // It is written again, because the sync of its name may have failed.
-                Ok(true) => name = copy,
-                Err(error) if !error.is_unreadable() => return Err(error),
-                Ok(false) | Err(_) => {}
+            // It is written again, because the sync of its name may have failed.
+            if is_copy(&DirReader::new(self).open(&copy).await?, file, &range).await? {
+                name = copy;
             }
         }
         self.install(&name, Content::Copy(file, range)).await?;
@@ -74,10 +87,11 @@ impl<P: Platform> PartitionDir<P> {
 async fn is_copy<F: File>(copy: &F, original: &F, range: &Range<u64>) -> Result<bool, IoError> {
     for at in range.clone().step_by(READ_BYTES as usize) {
         let end = range.end.min(at + READ_BYTES);
-        if read_range(copy, at - range.start..end - range.start).await?
-            != read_range(original, at..end).await?
-        {
-            return Ok(false);
+        let ours = read_range(copy, at - range.start..end - range.start).await;
+        match (ours, read_range(original, at..end).await) {
+            (Ok(ours), Ok(theirs)) if ours == theirs => {}
+            (Err(error), _) | (_, Err(error)) if !error.is_unreadable() => return Err(error),
+            _ => return Ok(false),
         }
     }
     Ok(copy.len().await? == range.end - range.start)

@@ -16,6 +16,7 @@ use super::driver::Watch;
 use crate::appender::Appender;
 use crate::batch::{Ack, Answer};
 use crate::canary::{self, Canary};
+use crate::condition::Condition;
 use crate::error::AppendError;
 use crate::journal::backlog::{Backlog, Entry};
 use crate::journal::{Arrival, Journal, Member, Offer, Owner, Stamped, Urgency};
@@ -106,14 +107,10 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
     }
 
     fn failed(self: Rc<Self>, end_offset: u64, error: &IoError) {
-        let (is_closed, durable) = {
-            let appender = self.appender.borrow();
-            (appender.is_closed(), appender.watermarks().durable())
-        };
-        if is_closed {
+        if self.view.status.holds(Condition::Closed) {
             return;
         }
-        if end_offset <= durable {
+        if end_offset <= self.appender.borrow().watermarks().durable() {
             // A flush waits for the last group, which need not hold its batches.
             return self.reached(Ack::Durable, end_offset);
         }

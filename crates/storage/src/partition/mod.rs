@@ -459,13 +459,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// the mark at the end, and gives the handles back. Appends after the call are refused.
     pub async fn close(&self) -> Result<(), CloseError> {
         let (promise, done) = Promise::new();
-        {
-            let mut closing = self.inner.closing.borrow_mut();
-            if closing.is_some() || self.inner.appender.borrow().is_closed() {
-                return Err(CloseError::Closed);
-            }
-            *closing = Some(promise);
+        if self.inner.closing.borrow().is_some() || self.inner.appender.borrow().is_closed() {
+            return Err(CloseError::Closed);
         }
+        self.inner.closing.replace(Some(promise));
         self.end_waits();
         self.inner.admit(Pending::Close);
         match (done.await, self.fault()) {

@@ -8,7 +8,7 @@
 
 use std::rc::Rc;
 
-use corelog_format::IndexEntry;
+use corelog_format::{BatchHeader, IndexEntry};
 use corelog_io::Platform;
 
 use super::files::LogFiles;
@@ -22,12 +22,11 @@ const READ_BYTES: usize = 256 << 10;
 
 /// Begins to rebuild the index of `segment`, unless it is active or that was tried before.
 pub(super) fn begin<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64) {
-    if log.reindexed.borrow().contains(&segment) {
-        return;
-    }
     let Some(after) = log.segments.borrow().after(segment) else { return };
     let Some(turn) = log.shared.begin_reindex() else { return };
-    log.reindexed.borrow_mut().insert(segment);
+    if !log.reindexed.borrow_mut().insert(segment) {
+        return;
+    }
     let task = Rc::clone(log);
     log.spawn(async move {
         if let Some(index) = walk(&task, segment, after).await {
@@ -50,18 +49,13 @@ async fn walk<P: Platform>(log: &Rc<LogFiles<P>>, segment: u64, after: u64) -> O
     let mut walker = walker.layout_only();
     let mut index = SparseIndex::default();
     while let Some(found) = walker.next().await.ok()? {
-        let entry = IndexEntry {
-            base_offset: found.header.base_offset,
-            base_timestamp: found.header.base_timestamp,
-            position: found.at,
-        };
+        let BatchHeader { base_offset, base_timestamp, .. } = found.header;
+        let entry = IndexEntry { base_offset, base_timestamp, position: found.at };
         index.note(entry, log.config.index_step);
         if found.header.end_offset() == Some(after) {
             return Some(index);
         }
-        if !log.status.allows(Operation::Poll) {
-            break;
-        }
+        log.status.check(Operation::Poll).ok()?;
     }
     None
 }

@@ -107,7 +107,8 @@ fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<St
             PollEvicted => (client.question(100, &poll(0)).status() == 0, None),
             Send => (send(&mut client, &to(0), &[&payload(0)]).status() == 0, None),
             Backup => cli(&format!("--backup backup-{}", failing.len())),
-            Scrub => (cli("--scrub").0, None),
+            Scrub if must_fail => (cli("--scrub").0, None),
+            Scrub => cli("--scrub"),
             Losses => cli("--losses"),
             HandOver => {
                 drop(process.take());
@@ -118,7 +119,8 @@ fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<St
             if (command, remedy) == (Losses, "--losses") { "--accept all" } else { remedy };
         let lacks_remedy = |text: &String| !text.contains(remedy) || text.contains("no progress");
         if has_succeeded == must_fail || (must_fail && text.as_ref().is_some_and(lacks_remedy)) {
-            wrong.push(format!("{command:?} succeeded: {has_succeeded}, {text:?}"));
+            let log = process.as_ref().map(|it| it.log());
+            wrong.push(format!("{command:?} succeeded: {has_succeeded}, {text:?}, {log:?}"));
         }
     }
     wrong

@@ -344,3 +344,54 @@ fn a_discard_needs_a_reported_conflict() {
     place.start("data", "").await_value("catalog_current", 1);
     run(&place, "data", "--tier-discard --yes", 1, "nothing to discard");
 }
+
+#[test]
+fn the_file_of_a_lost_object_is_no_loss_before_it_is_uploaded() {
+    let place = place();
+    drop(place.filled(5));
+    fs::rename(&objects(&place, "log")[0], segment(&place, 0)).unwrap();
+    run(&place, "data", &format!("{ACCEPT} --full"), 1, "files are back");
+    assert_eq!(place.start("data", "").check(0), 5);
+}
+
+#[test]
+fn polls_use_a_replaced_file_once_it_is_found_sound() {
+    let place = with_messages("1MiB", 5);
+    fs::copy(segment(&place, 0), place.path("sound")).unwrap();
+    damage(&segment(&place, 0), 0);
+    let mut broker = place.start("data", "");
+    assert_eq!(consume(&mut broker), (vec![], CANNOT_READ));
+    fs::rename(place.path("sound"), segment(&place, 0)).unwrap();
+    run(&place, "data", "--losses", 0, "No unresolved loss");
+    assert_eq!(broker.check(0), 5);
+}
+
+#[test]
+fn a_second_truncation_at_one_offset_keeps_the_copy_of_the_first() {
+    let place = with_messages("16MiB", 2);
+    let (manifest, mut copies) = (place.path(PARTITION).join("manifest"), Vec::new());
+    let earlier_mark = fs::read(&manifest).unwrap();
+    let copy = |name| fs::read(place.path(&format!("{PARTITION}/quarantine/{:020}.{name}", 2)));
+    for _ in 0..2 {
+        place.start("data", "").send(2..3);
+        fs::write(&manifest, &earlier_mark).unwrap();
+        damage(&segment(&place, 0), 2);
+        run(&place, "data", "--losses", 1, "truncated 1 or more messages");
+        copies.push(copy("altered").unwrap());
+    }
+    assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
+}
+
+#[test]
+fn a_discard_ends_when_another_catalog_is_opened() {
+    let place = place();
+    drop(place.filled(1));
+    rename(&place, "data/catalog.redb", "catalog");
+    rename(&place, "data/streams", "streams");
+    place.start("data", "").program.await_log("tier_catalog_outdated");
+    run(&place, "data", "--tier-discard --yes", 0, "Recorded");
+    rename(&place, "catalog", "data/catalog.redb");
+    rename(&place, "streams", "data/streams");
+    drop(place.start("data", "--tier off"));
+    assert!(!place.path("data/tier-discard").exists());
+}

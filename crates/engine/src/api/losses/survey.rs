@@ -218,17 +218,20 @@ impl<'a> Survey<'a> {
             return Vec::new();
         }
         let files = self.segment_files(id);
-        let loss = |LostRange { offsets, cause, tried, is_uncertain, absent_from, .. }| {
-            let is_back = |from| files.has_new(from..offsets.end);
-            let state = match absent_from.is_some_and(is_back) {
-                true => LossState::Returned,
-                false if is_uncertain && tried.is_empty() => LossState::Unverified,
-                false => LossState::Lost,
+        let loss =
+            |LostRange {
+                 offsets, cause, tried, is_uncertain, absent_from, is_returned, ..
+             }| {
+                let is_back = |from| files.has_new(from..offsets.end);
+                let state = match is_returned || absent_from.is_some_and(is_back) {
+                    true => LossState::Returned,
+                    false if is_uncertain && tried.is_empty() => LossState::Unverified,
+                    false => LossState::Lost,
+                };
+                let (evidence, partition) = (files.evidence(&offsets), Some(id));
+                let id = LossId::Messages(id, offsets.clone());
+                Loss { id, partition, offsets, cause, tried, is_uncertain, state, evidence }
             };
-            let (evidence, partition) = (files.evidence(&offsets), Some(id));
-            let id = LossId::Messages(id, offsets.clone());
-            Loss { id, partition, offsets, cause, tried, is_uncertain, state, evidence }
-        };
         ranges.into_iter().map(loss).collect()
     }
 

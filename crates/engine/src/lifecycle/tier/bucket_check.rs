@@ -28,10 +28,10 @@ pub(crate) enum Unread {
     NotConfigured,
     #[error(
         "{0} is not this directory's bucket; check --tier and that the store is mounted, or if the \
-         bucket is lost, run --tier-claim (on a backup, --take-over --keep-local) and restart the broker"
+         bucket is lost, run --tier-claim and restart the broker; a backup needs --take-over --keep-local"
     )]
     Foreign(String),
-    #[error("the store does not respond")]
+    #[error("the store does not respond in time; check it, or raise a short --timeout")]
     Silent,
     #[error("{0}")]
     Failed(String),

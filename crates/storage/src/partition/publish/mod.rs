@@ -164,8 +164,10 @@ impl<P: Platform> Tiering<P> {
             let took = Duration::from_micros(tier.now_us().abs_diff(began_us)).min(START_TIMEOUT);
             end.is_none().then(|| tier.failed_probe.set((tier.now_us(), took)));
         }
+        let has_published = !self.remote.known.borrow().segments.is_empty();
         match end {
             _ if self.state().bucket_end != BucketEnd::Unread => {}
+            Some(0) if has_published => self.update(|state| state.bucket_end = BucketEnd::Unlisted),
             Some(end) => self.compare_end(end),
             None => self.update(|state| state.bucket_end = BucketEnd::Unknown),
         }

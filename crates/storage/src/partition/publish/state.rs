@@ -36,6 +36,8 @@ pub(in crate::partition) struct State {
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BucketEnd {
     Unread,
+    /// The manifest is lost, so the first round has to look at the objects.
+    Unlisted,
     Ahead,
     /// The store has failed. Appends continue, and the first round compares the ends.
     Unknown,
@@ -119,6 +121,7 @@ impl State {
             // A reader's appends never reach the bucket.
             (BucketEnd::NotAhead | BucketEnd::Unknown, _) | (_, Role::Reader) => (false, false),
             (BucketEnd::Unread, _) => (true, false),
+            (BucketEnd::Unlisted, _) => (is_early, false),
             (BucketEnd::Ahead, Role::Undecided) => (is_early, !is_early),
             (BucketEnd::Ahead, Role::Owner) => (false, true),
         };

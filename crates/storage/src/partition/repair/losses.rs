@@ -61,6 +61,8 @@ pub struct LostRange {
     pub is_uncertain: bool,
     /// If their file is missing or evicted, the lowest offset at which it can begin.
     pub absent_from: Option<u64>,
+    /// The file of their evicted segment is back, and waits for its upload.
+    pub is_returned: bool,
 }
 
 /// The input and the results of one search.
@@ -249,6 +251,13 @@ impl<P: Platform> Repairer<P> {
             let cause = "evicted, and corrupt or missing in the bucket";
             self.try_copies(lost, cause, Some(segment.base), search).await;
         }
+        if remote.returned.borrow().contains(&segment.base) {
+            let file = self.log.audit_sealed(segment.base..segment.end).await?;
+            for loss in &mut search.losses[earlier..] {
+                loss.is_returned = !audit.covers(&file, loss.offsets.clone());
+                loss.is_uncertain |= loss.is_returned;
+            }
+        }
         self.withdraw_gaps(&audit).await?;
         if !self.judge_object(&segment, &audit) && search.losses.len() > earlier {
             search.damaged.push((audit, offsets, listed));
@@ -271,7 +280,7 @@ impl<P: Platform> Repairer<P> {
     ) {
         let (mut gap, mut next) = (Gap::new(self, lost.clone()), lost.start);
         if absent_from.is_some() && self.log.segment_of(lost.start).is_none() {
-            gap.skip_bucket();
+            gap.restrict(false);
         }
         while let Some(open) = clip(wanted, next..lost.end)
             .filter_map(|part| self.log.gaps.first_uncovered(part))
@@ -293,8 +302,9 @@ impl<P: Platform> Repairer<P> {
             next = gap.resume_after(open.start).await.min(open.end);
             let is_uncertain = tried.iter().any(|it| matches!(it.1, SourceError::Unavailable(_)));
             let (offsets, cause) = (open.start..next, cause.to_owned());
-            let tried = tried.iter().map(describe).collect();
-            losses.push(LostRange { offsets, cause, tried, is_uncertain, absent_from });
+            let (tried, is_returned) = (tried.iter().map(describe).collect(), false);
+            let loss = LostRange { offsets, cause, tried, is_uncertain, absent_from, is_returned };
+            losses.push(loss);
         }
     }
 }

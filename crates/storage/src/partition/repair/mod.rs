@@ -143,8 +143,11 @@ impl<P: Platform> Repairer<P> {
         }
     }
 
+    /// Polls must forget the file too, because an operator may have replaced it.
     fn forget_damage(&self, segment: u64) {
-        self.state.borrow_mut().reported.remove(&segment);
+        if self.state.borrow_mut().reported.remove(&segment).is_some() {
+            self.log.forget_files();
+        }
     }
 
     /// Drops the reports about segments that were trimmed or evicted.

@@ -39,11 +39,8 @@ impl<P: Platform> Repairer<P> {
         let (began_us, (offsets, bytes)) = (clock.now_us(), log.extent_of(segment));
         let audit = log.audit_twice(IoClass::Repair, (offsets.clone(), bytes)).await?;
         *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
-        let Some(lost) = audit.lost(offsets.clone()).min_by_key(|lost| log.gaps.covers(lost))
-        else {
-            log.forget_files();
-            return Ok(());
-        };
+        let lost = audit.lost(offsets.clone()).min_by_key(|lost| log.gaps.covers(lost));
+        let Some(lost) = lost else { return Ok(()) };
         // Nothing is sealed or copied in vain. This also waits for the bucket's segments to be known.
         match Gap::new(self, lost.clone()).fetch(lost.start).await {
             // Later missing files may have sound copies.

@@ -51,7 +51,7 @@ impl<P: Platform> Repairer<P> {
             let mut gap = Gap::new(self, offsets);
             if poll.1 == Reader::Replicator {
                 // Two copies that are each other's source would pass the read back and forth.
-                gap.use_only_bucket();
+                gap.restrict(true);
             }
             match (gap.fetch(offset).await, error) {
                 (Ok(batches), _) => {

@@ -122,12 +122,9 @@ impl<'a, P: Platform> Gap<'a, P> {
         Gap { log: &repairer.log, offsets, neighbours: None, sources }
     }
 
-    pub(super) fn use_only_bucket(&mut self) {
-        self.sources.retain(|(source, _)| matches!(source, Source::Bucket));
-    }
-
-    pub(super) fn skip_bucket(&mut self) {
-        self.sources.retain(|(source, _)| !matches!(source, Source::Bucket));
+    /// Uses only the bucket, or only the other sources.
+    pub(super) fn restrict(&mut self, to_bucket: bool) {
+        self.sources.retain(|(source, _)| matches!(source, Source::Bucket) == to_bucket);
     }
 
     /// Batches within the gap, from the one that holds `offset`, out of the first source that has them.

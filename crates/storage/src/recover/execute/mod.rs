@@ -4,7 +4,7 @@ mod rewrite;
 
 use std::rc::Rc;
 
-use corelog_format::{Mark, SegmentNote, altered_file_name, index_file_name, segment_file_name};
+use corelog_format::{Mark, SegmentNote, index_file_name, segment_file_name};
 use corelog_io::{BLOCK, File, IoError, Open, Platform, align_up};
 
 use self::rewrite::Rewriter;
@@ -62,11 +62,9 @@ impl<'a, P: Platform> Executor<'a, P> {
             }
             Step::RecordFork(fork) => dir.record(&fork.file_name()).await?,
             Step::KeepAltered { offset, range } => {
-                let content = self
-                    .active
-                    .as_ref()
-                    .map_or(Content::Bytes(&[]), |(_, file)| Content::Copy(&**file, range));
-                self.report.altered = Some(dir.keep(&altered_file_name(offset), content).await?);
+                let tail = self.active.as_ref().map(|(_, file)| Content::Copy(&**file, range));
+                let tail = tail.unwrap_or(Content::Bytes(&[]));
+                self.report.altered = Some(dir.keep_altered(offset, tail).await?);
             }
             Step::KeepPart { segment, stem, range } => {
                 // After a power cut the next attempt must see the same bytes, or it would keep a second copy.

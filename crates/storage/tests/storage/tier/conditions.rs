@@ -200,7 +200,7 @@ fn every_operation_follows_the_table_in_every_condition() {
 
 #[test]
 fn an_older_directory_assigns_no_offset_that_the_bucket_holds() {
-    for segments in [0, 1] {
+    for (segments, has_manifest) in [(0, true), (1, true), (1, false)] {
         let world = World::new();
         world.sim.run(async {
             let (node, mut model) = world.with_segments(segments).await;
@@ -208,6 +208,7 @@ fn an_older_directory_assigns_no_offset_that_the_bucket_holds() {
             world.segment(&node, &mut model, 5, 1_000).await;
             node.log.close().await.unwrap();
             world.put_back(&older);
+            (!has_manifest).then(|| world.remove(&manifest_key(3)));
             let node = world.open().await;
             let first = append(&node.log, &batch(0, &[1]), Ack::Appended);
             world.sleep(1).await;

@@ -11,7 +11,7 @@ use corelog_format::checksum::xxh3;
 use corelog_format::tier::RemoteCatalog;
 use corelog_io::IoError;
 
-use crate::catalog::TierView;
+use crate::catalog::{Claim, TierView};
 use crate::data_dir::DataDir;
 use crate::lifecycle::decision::Marker;
 
@@ -44,10 +44,10 @@ impl CatalogConflict {
         let unknown = local.unknown(stored);
         let named = unknown.iter().chain([&stored.owner]).flat_map(|it| it.to_le_bytes());
         let evidence = format!(
-            "partitions that only the bucket has: {} (its catalog is version {}, the local one {}; id {:016x})",
+            "partitions that only the bucket has: {} (its catalog is version {}, {} id {:016x})",
             unknown.len(),
             stored.sequence,
-            local.claim.map_or(0, |claim| claim.sequence),
+            local_version(local.claim),
             xxh3(&named.collect::<Vec<u8>>())
         );
         CatalogConflict { data: dir.root().to_owned(), evidence }
@@ -87,4 +87,14 @@ pub(crate) fn expire(dir: &DataDir) -> Result<(), IoError> {
     let changed = fs::metadata(dir.catalog()).ok().map(|it| (it.ctime(), it.ctime_nsec()));
     let is_stale = marker.is_unconditional() && (changed.is_none() || changed > decided);
     if is_stale { marker.remove() } else { Ok(()) }
+}
+
+/// Ends a decision about another catalog than the opened one, whether or not the store is read in this run.
+pub(crate) fn expire_unless_about(dir: &DataDir, opened: Option<Claim>) -> Result<(), IoError> {
+    let decided = Marker::new(dir.root(), DECISION).evidence();
+    if decided.is_some_and(|it| !it.contains(&local_version(opened))) { clear(dir) } else { Ok(()) }
+}
+
+fn local_version(claim: Option<Claim>) -> String {
+    format!("the local one {};", claim.map_or(0, |claim| claim.sequence))
 }
