@@ -25,6 +25,8 @@ use crate::tier::remote::Suspicion;
 /// Shorter pauses are added up, and longer ones are split so that a close need not wait.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A repair that is postponed for longer counts as failed.
+const REPAIR_GRACE: Duration = Duration::from_secs(30);
 /// What the requests for one segment count for, besides their bytes.
 const SEGMENT_COST: u64 = 32 << 10;
 
@@ -129,7 +131,7 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
     async fn local(&self, segment: u64) -> Option<u64> {
         let (offsets, bytes) = self.inner.files.extent_of(segment);
         match self.repairer.verify(segment, &async |len| self.pace(len).await).await {
-            Ok(true) => self.found(self.repairer.await_attempt(segment).await),
+            Ok(true) => self.found(self.repairer.await_attempt(segment, REPAIR_GRACE).await),
             verified => self.checked(verified.map(drop).map_err(TierError::from)),
         }
         (bytes == u64::MAX).then_some(offsets.end)
@@ -156,10 +158,8 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
                 self.repairer.withdraw_gaps(&audit).await?;
                 self.repairer.judge_object(&segment, &audit);
             }
-            let has_log = if segment.end > inner.files.local_start()
-                || suspicion().is_some()
-                || segment.bytes == 0
-            {
+            let is_local = || segment.end > inner.files.local_start();
+            let has_log = if is_local() || suspicion().is_some() || segment.bytes == 0 {
                 tier.is_intact(object, &async |len| self.pace(len).await).await?
             } else {
                 let key = segment.key(object.incarnation, FileKind::Log);
@@ -169,10 +169,10 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             if has_log && tier.stored_index(object).await?.is_some() {
                 remote.suspects.borrow_mut().remove(&segment.base);
                 // The local file may have been put back from a backup.
-                if segment.is_damaged && segment.end > inner.files.local_start() {
+                if segment.is_damaged && is_local() {
                     remote.suspect(segment.base);
                 }
-            } else if remote.known.borrow().holding(segment.base) == Some(&segment) {
+            } else if inner.files.listed(segment.base) == Some(segment) {
                 remote.suspects.borrow_mut().insert(segment.base, Suspicion::Unchecked);
                 let is_pending = || suspicion().is_some_and(|known| known != Suspicion::Lost);
                 tiering.await_rounds(is_pending).await;

@@ -26,7 +26,8 @@ use self::state::State;
 use super::files::LogFiles;
 use crate::condition::Operation;
 use crate::notice::Notice;
-use crate::repair_source::{RepairError, RepairSource, SourceError};
+use crate::repair_source::SourceError::{Behind, Damaged};
+use crate::repair_source::{RepairError, RepairSource};
 use crate::signal::{Signal, before, first_of};
 use crate::turns::Tasks;
 
@@ -176,14 +177,16 @@ impl<P: Platform> Repairer<P> {
         self.state.borrow_mut().reported.clear();
     }
 
-    /// Waits until the reported `segment` has had an attempt. True if it is no longer reported.
-    pub(super) async fn await_attempt(&self, segment: u64) -> bool {
-        let attempted = async {
-            while self.state.borrow().awaits_attempt(segment) {
+    /// Waits for an attempt to repair `segment`, and up to `grace` while that is postponed. True if
+    /// the segment is no longer reported.
+    pub(super) async fn await_attempt(&self, segment: u64, grace: Duration) -> bool {
+        let attempted = async |is_final| {
+            while self.state.borrow().awaits_attempt(segment, is_final) {
                 self.attempted.wait().await;
             }
         };
-        first_of(attempted, self.log.status.refused(Operation::LongRead)).await;
+        first_of(attempted(false), self.log.status.refused(Operation::LongRead)).await;
+        first_of(attempted(true), self.log.shared.platform().clock().sleep(grace)).await;
         !self.state.borrow().reported.contains_key(&segment)
     }
 
@@ -221,10 +224,7 @@ impl<P: Platform> Repairer<P> {
         let log = &self.log;
         let (_turn, mut reading) = (log.shared.repair_turn().await, Duration::ZERO);
         let mut result = Box::pin(self.repair(segment, &mut reading)).await;
-        if let Err(RepairError::Source {
-            offsets,
-            why: why @ (SourceError::Damaged | SourceError::Behind),
-        }) = &mut result
+        if let Err(RepairError::Source { offsets, why: why @ (Damaged | Behind) }) = &mut result
             && offsets.end <= log.visible.get()
             && let Some(open) = log.gaps.first_uncovered(offsets.clone())
         {

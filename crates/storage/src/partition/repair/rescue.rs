@@ -41,7 +41,7 @@ impl<P: Platform> Repairer<P> {
         let rescue = async {
             if wanted.is_none() {
                 if self.published(offsets.end).is_none() {
-                    self.await_attempt(self.log.segment_of(offset)?).await;
+                    self.await_attempt(self.log.segment_of(offset)?, Duration::ZERO).await;
                 }
                 return None;
             }
@@ -67,12 +67,9 @@ impl<P: Platform> Repairer<P> {
         let deadline = self.log.shared.platform().clock().sleep(2 * TIMEOUT);
         let closing = self.log.status.refused(Operation::LongRead);
         // After a timeout not all sources were tried, so the damage must not be skipped.
-        let rescued = before(closing, before(deadline, rescue))
-            .await
-            .ok_or(PollError::Closed)?
-            .ok_or(PollError::Fetching)?;
+        let rescued = before(closing, before(deadline, rescue)).await.ok_or(PollError::Closed)?;
         let is_sealed = offset < self.log.segments.borrow().active();
-        match rescued {
+        match rescued.ok_or(PollError::Fetching)? {
             Some(polled) => return polled.map(Some),
             None if is_sealed && self.published(offset + 1).is_none() => self.log.confirm_loss()?,
             None => self.log.check(Operation::ConfirmLoss)?,
@@ -98,13 +95,10 @@ impl<P: Platform> Repairer<P> {
         error: &PollError,
     ) -> Result<Option<u64>, PollError> {
         let resume = self.log.damage(error).and_then(|(_, resume)| resume);
-        let Some(resume) = resume.filter(|resume| *resume > self.log.local_start()) else {
-            return Ok(None);
-        };
-        let Some((remote, damaged)) = self.published(resume).zip(self.log.listed(resume - 1))
-        else {
-            return Ok(None);
-        };
+        let resume = resume.filter(|resume| *resume > self.log.local_start());
+        let listed =
+            resume.and_then(|at| Some((at, self.published(at)?, self.log.listed(at - 1)?)));
+        let Some((resume, remote, damaged)) = listed else { return Ok(None) };
         // If the batch after the damage is late enough, the lookup does not depend on later objects.
         let is_next = resume >= self.log.visible_end()
             || local_batch(&self.log, resume).await.is_some_and(|it| it.base_timestamp >= time);
@@ -120,8 +114,8 @@ impl<P: Platform> Repairer<P> {
         // The caller repeats the lookup on a repaired file.
         let Some(segment) = self.log.segment_of(resume - 1) else { return Ok(None) };
         let deadline = self.log.shared.platform().clock().sleep(TIMEOUT);
-        let is_repaired =
-            before(deadline, self.await_attempt(segment)).await.ok_or(PollError::Fetching)?;
+        let attempt = self.await_attempt(segment, Duration::ZERO);
+        let is_repaired = before(deadline, attempt).await.ok_or(PollError::Fetching)?;
         failure.filter(|_| !is_repaired).map_or(Ok(None), Err)
     }
 

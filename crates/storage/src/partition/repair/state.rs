@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use crate::repair_source::{RepairError, SourceError};
+use crate::repair_source::RepairError;
+use crate::repair_source::SourceError::{Behind, Unavailable};
 
 /// Other replicas start, and learn of a commit, a little later. They get this many attempts: about 4 s.
 const QUIET_FAILURES: u32 = 4;
@@ -25,10 +26,13 @@ pub(super) struct State {
     pub(super) awaited: Option<u64>,
 }
 
+#[derive(Default)]
 pub(super) struct Report {
     /// In the shard's count. `None` if the operator has accepted the loss, which ends the attempts.
     counted: Option<Rc<()>>,
     is_attempted: bool,
+    /// The last attempt has to wait, as for a backup or an eviction.
+    is_postponed: bool,
     /// Failed attempts at visible offsets.
     failures: u32,
 }
@@ -37,7 +41,7 @@ impl State {
     /// True if the report is new.
     pub(super) fn report(&mut self, segment: u64, counted: Rc<()>) -> bool {
         let is_new = !self.reported.contains_key(&segment);
-        let report = Report { counted: Some(counted), is_attempted: false, failures: 0 };
+        let report = Report { counted: Some(counted), ..Report::default() };
         self.reported.entry(segment).or_insert(report);
         is_new
     }
@@ -58,8 +62,10 @@ impl State {
         new.map(|(segment, _)| *segment).or_else(|| self.unresolved().find(|it| *it >= from))
     }
 
-    pub(super) fn awaits_attempt(&self, segment: u64) -> bool {
-        self.is_running && self.reported.get(&segment).is_some_and(|it| !it.is_attempted)
+    /// True until `segment` has had an attempt, and with `is_final` one that was not postponed.
+    pub(super) fn awaits_attempt(&self, segment: u64, is_final: bool) -> bool {
+        let awaits = |it: &Report| !it.is_attempted || (is_final && it.is_postponed);
+        self.is_running && self.reported.get(&segment).is_some_and(awaits)
     }
 
     /// True during the first attempts to repair `segment`.
@@ -78,16 +84,17 @@ impl State {
     ) -> bool {
         let Some(report) = self.reported.get_mut(&segment) else { return false };
         report.is_attempted = true;
+        report.is_postponed = matches!(error, RepairError::Postponed);
         report.counted.take_if(|_| is_accepted);
         let is_expected = match error {
             RepairError::Source { offsets, .. } if visible.is_some_and(|it| it < offsets.end) => {
                 self.awaited = Some(offsets.end.min(self.awaited.unwrap_or(u64::MAX)));
                 return false;
             }
-            RepairError::Source {
-                why: SourceError::Behind | SourceError::Unavailable(_), ..
-            } => visible.is_some() && report.failures < QUIET_FAILURES,
-            _ => matches!(error, RepairError::Postponed),
+            RepairError::Source { why: Behind | Unavailable(_), .. } => {
+                visible.is_some() && report.failures < QUIET_FAILURES
+            }
+            _ => report.is_postponed,
         };
         report.failures = report.failures.saturating_add(1);
         !is_expected && !is_accepted

@@ -1,7 +1,8 @@
 //! Eviction and its leftovers never cost a sound batch.
 
-use corelog_io::IoOp;
 use corelog_io::sim::{Fault, errno};
+use corelog_io::task::then;
+use corelog_io::{IoOp, Platform, Spawn};
 use corelog_storage::{From, OnGap, Policy, PollError};
 
 use super::*;
@@ -206,5 +207,18 @@ fn a_lookup_by_time_after_a_damaged_file_needs_no_later_object() {
         world.store.with(|objects| objects.insert(manifest_key(3), "damaged".into()));
         let time = From::Timestamp(model.batches[10].1.base_timestamp);
         assert_eq!(poll(&node.log, time, 1, 1).await.unwrap().next, 21);
+    });
+}
+
+#[test]
+fn a_scrub_does_not_take_a_postponed_repair_for_a_failed_one() {
+    let world = World::keeping();
+    world.sim.run(async {
+        let log = world.with_published().await.0.log;
+        world.sim.disk().put(log_file(10), &[]).unwrap();
+        let backup = log.snapshot().await.unwrap();
+        let running = world.sim.clock().sleep(Duration::from_secs(2));
+        world.sim.platform().spawn().spawn(then(running, |()| drop(backup)));
+        assert_eq!(crate::common::scrub(&log, u64::MAX).await, (1, 1));
     });
 }
