@@ -18,14 +18,13 @@ impl<P: Platform> PartitionDir<P> {
 
     /// Files enter the folder only after a sync of its name. An empty one may have had a failed sync.
     async fn create_quarantine(&self) -> Result<(), IoError> {
-        match self.disk().list(&self.path(QUARANTINE_DIR)).await {
-            Ok(names) if names.is_empty() => {
-                drop(self.disk().remove_dir(&self.path(QUARANTINE_DIR)).await)
-            }
+        let folder = &self.path(QUARANTINE_DIR);
+        match self.disk().list(folder).await {
+            Ok(names) if names.is_empty() => drop(self.disk().remove_dir(folder).await),
             Ok(_) => return Ok(()),
             Err(_) => {}
         }
-        self.create_folder(&self.path(QUARANTINE_DIR)).await
+        self.create_folder(folder).await
     }
 
     /// Stores `content` in quarantine as `name`, in place of an earlier copy.
@@ -44,14 +43,20 @@ impl<P: Platform> PartitionDir<P> {
     pub(crate) async fn keep_altered(
         &self,
         offset: u64,
-        tail: Content<'_, FileOf<P>>,
+        tail: Option<(&FileOf<P>, Range<u64>)>,
     ) -> Result<PathBuf, IoError> {
         let name = format!("{QUARANTINE_DIR}/{}", altered_file_name(offset));
-        if let Some(earlier) = found(DirReader::new(self).open(&name).await)?
-            && !matches!(&tail, Content::Copy(file, at) if is_copy(&earlier, *file, at).await?)
-        {
-            self.rename(&name, &self.copies(&format!("{offset:020}.log.altered")).await?.1).await?;
-        }
+        let earlier = found(DirReader::new(self).open(&name).await)?;
+        let tail = match (&earlier, tail.filter(|(_, at)| !at.is_empty())) {
+            (Some(copy), Some((file, at))) if !is_copy(copy, file, &at).await? => {
+                let (_, numbered) = self.copies(&format!("{offset:020}.log.altered")).await?;
+                self.rename(&name, &numbered).await.map(|()| Content::Copy(file, at))?
+            }
+            (_, Some((file, at))) => Content::Copy(file, at),
+            // An interrupted recovery has truncated the tail already.
+            (Some(copy), None) => Content::Copy(copy, 0..copy.len().await?),
+            (None, None) => Content::Bytes(&[]),
+        };
         self.keep(&altered_file_name(offset), tail).await
     }
 

@@ -277,6 +277,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let known = opened.records.remote.map_or_else(empty, |known| *known);
             Rc::new(Remote::new(known, start, local_start, opened.records.returned))
         });
+        let segments = opened.segments.into_iter().map(Segment::new).collect();
         let view = Rc::new(LogView {
             status: Default::default(),
             shared: shared.clone(),
@@ -284,9 +285,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             config: Rc::clone(&config),
             tally: life.tally().clone(),
             end: appender.clone(),
-            segments: RefCell::new(Segments::new(
-                opened.segments.into_iter().map(Segment::new).collect(),
-            )),
+            segments: RefCell::new(Segments::new(segments)),
             index: RefCell::new(opened.index),
             memory: Rc::new(RefCell::new(Memory::new(opened.end.position))),
             backlog,

@@ -62,8 +62,7 @@ impl<'a, P: Platform> Executor<'a, P> {
             }
             Step::RecordFork(fork) => dir.record(&fork.file_name()).await?,
             Step::KeepAltered { offset, range } => {
-                let tail = self.active.as_ref().map(|(_, file)| Content::Copy(&**file, range));
-                let tail = tail.unwrap_or(Content::Bytes(&[]));
+                let tail = self.active.as_ref().map(|(_, file)| (&**file, range));
                 self.report.altered = Some(dir.keep_altered(offset, tail).await?);
             }
             Step::KeepPart { segment, stem, range } => {
