@@ -145,7 +145,7 @@ fn advice(rows: &[Row]) -> String {
     };
     let rescue = match id.parse() {
         Ok(LossId::Tail(..)) => {
-            "Read the truncated messages from their copy with `corelog-dump show --messages`, then"
+            "Read the truncated messages from their copy with `corelog-dump show --payload text COPY`, then"
         }
         _ => "Put back the files and restart, or",
     };

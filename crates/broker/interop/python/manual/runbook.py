@@ -74,6 +74,9 @@ def corruption() -> None:
     shell.run(RUNBOOK.block("Corruption", 2))
     expect_recovery("before after")
     assert segment.name in shell.run(REPAIR.inline("dump verify"), status=1)
+    copy = segment.with_suffix(".altered")
+    copy.write_bytes(segment.read_bytes())
+    assert "after" in shell.run(RUNBOOK.inline("dump show", COPY=str(copy)), status=1)
 
 
 def catalog() -> None:
