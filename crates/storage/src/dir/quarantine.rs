@@ -46,17 +46,18 @@ impl<P: Platform> PartitionDir<P> {
         tail: Option<(&FileOf<P>, Range<u64>)>,
     ) -> Result<PathBuf, IoError> {
         let name = format!("{QUARANTINE_DIR}/{}", altered_file_name(offset));
-        let earlier = found(DirReader::new(self).open(&name).await)?;
-        let tail = match (&earlier, tail.filter(|(_, at)| !at.is_empty())) {
-            (Some(copy), Some((file, at))) if !is_copy(copy, file, &at).await? => {
+        let tail = tail.filter(|(_, at)| !at.is_empty());
+        if let Some(copy) = &found(DirReader::new(self).open(&name).await)?
+            && !read_range(copy, 0..1).await.is_ok_and(|first| first.is_empty())
+        {
+            // An interrupted recovery has stored this copy durably, and then truncated the tail.
+            let Some((file, at)) = &tail else { return Ok(self.path(&name)) };
+            if !is_copy(copy, file, at).await? {
                 let (_, numbered) = self.copies(&format!("{offset:020}.log.altered")).await?;
-                self.rename(&name, &numbered).await.map(|()| Content::Copy(file, at))?
+                self.rename(&name, &numbered).await?;
             }
-            (_, Some((file, at))) => Content::Copy(file, at),
-            // An interrupted recovery has truncated the tail already.
-            (Some(copy), None) => Content::Copy(copy, 0..copy.len().await?),
-            (None, None) => Content::Bytes(&[]),
-        };
+        }
+        let tail = tail.map_or(Content::Bytes(&[]), |(file, at)| Content::Copy(file, at));
         self.keep(&altered_file_name(offset), tail).await
     }
 

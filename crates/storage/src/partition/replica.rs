@@ -1,6 +1,5 @@
 //! The visible part of a replica's log.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_io::{Clock, Platform};
@@ -48,7 +47,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if trim::first_kept(&self.inner, start).is_none() {
             return;
         }
-        let partition = Partition { inner: Rc::clone(&self.inner) };
+        let partition = self.clone();
         self.inner.spawn(async move {
             let inner = &partition.inner;
             // The retention pass repeats and reports other failures.

@@ -88,9 +88,8 @@ impl<P: Platform> Round<'_, P> {
 
     /// True if a rewrite of `offsets` would add something.
     pub(super) async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
-        let log = self.log;
-        let Some(listed) = log.listed(offsets.start) else { return Ok(true) };
-        let audit = self.tier.audit(log.object(listed), &log.unpaced()).await?;
+        let Some(listed) = self.log.listed(offsets.start) else { return Ok(true) };
+        let audit = self.tier.audit(self.log.object(listed), &self.log.unpaced()).await?;
         for lost in audit.lost(offsets.clone()) {
             let mut gap = Gap::new(self.repairer, lost.clone());
             if gap.fetch(lost.start).await.is_ok() || gap.resume_after(lost.start).await < lost.end
