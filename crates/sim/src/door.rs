@@ -82,6 +82,8 @@ pub(crate) enum Read {
 #[derive(Debug)]
 pub(crate) enum Control {
     Io(Cause),
+    /// A trim has moved the start to this offset, but could not remove every file.
+    Unremoved(u64, Cause),
     Poisoned(Cause),
     Locked,
     /// There are files of another life of the id.

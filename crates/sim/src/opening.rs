@@ -380,7 +380,7 @@ fn probe(world: &World, report: &OpenReport) {
 /// Judges a failed opening or close. True where the caller may try again.
 pub(crate) fn judge(world: &World, partition: usize, what: &str, error: &Control) -> bool {
     let allowed = match error {
-        Control::Io(cause) => {
+        Control::Io(cause) | Control::Unremoved(_, cause) => {
             world.allowed.borrow().error(*cause) || is_rot_meanwhile(world, partition, *cause)
         }
         Control::Poisoned(cause) => world.may_poison(partition, *cause),

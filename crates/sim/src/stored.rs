@@ -120,7 +120,8 @@ impl Door {
 
 fn not_trimmed(error: &TrimError) -> Control {
     match error {
-        TrimError::Manifest(error) | TrimError::Remove { error, .. } => Control::Io(error.into()),
+        TrimError::Manifest(error) => Control::Io(error.into()),
+        TrimError::Remove { start, error } => Control::Unremoved(*start, error.into()),
         TrimError::Poisoned(fault) => Control::Poisoned((&fault.error).into()),
         TrimError::Closed => Control::Refused,
         other => Control::Bug(other.to_string()),

@@ -18,7 +18,7 @@ use crate::opening::Engine;
 use crate::world::World;
 
 pub(crate) use consumer::key;
-pub(crate) use operator::reopen;
+pub(crate) use operator::{delete, reopen};
 pub(crate) use producer::settle;
 pub(crate) use reader::read_all;
 pub(crate) use wrongdoer::{right_again, spoil_opening};

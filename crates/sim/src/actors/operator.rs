@@ -30,7 +30,9 @@ pub(super) async fn operate(world: Rc<World>, engine: Rc<Engine>, partition: usi
             7..12 => ask(&world, partition).await,
             12 => trim(&world, partition, &mut rng).await,
             13 | 14 => retain(&world, partition, &mut rng).await,
-            15 | 16 if params.deletes => delete(&world, partition, &mut rng).await,
+            15 | 16 if params.deletes => {
+                delete(&world, partition, || [0, 1, 2, u32::MAX][rng.index(4)]).await;
+            }
             17 if params.purges => purge(&world, &engine, partition).await,
             18 => reopen(&world, &engine, partition).await,
             _ => ask(&world, partition).await,
@@ -142,10 +144,11 @@ async fn retain(world: &World, partition: usize, rng: &mut Rng) {
     loosen(false);
 }
 
-async fn delete(world: &World, partition: usize, rng: &mut Rng) {
+/// Deletes the oldest `count` segments, if the partition is open.
+pub(crate) async fn delete(world: &World, partition: usize, count: impl FnOnce() -> u32) {
     let Some(door) = world.door(partition) else { return };
     let part = &world.parts[partition];
-    let count = [0, 1, 2, u32::MAX][rng.index(4)];
+    let count = count();
     {
         let mut oracle = part.oracle.borrow_mut();
         oracle.deletion_asked();
@@ -172,20 +175,22 @@ fn judge_trim(
     result: Result<Trimmed, Control>,
     probe: Probe,
 ) {
-    match result {
+    let start = match result {
         Ok(trimmed) => {
             if trimmed.segments > 0 {
                 world.hit(probe);
             }
-            let latest_us = world.latest_us();
-            let told = world.parts[partition].oracle.borrow_mut().trimmed(trimmed.start, latest_us);
-            if let Err(broken) = told {
-                world.fail(format!("partition {partition}: {broken}"));
-            }
+            trimmed.start
         }
         Err(error) => {
             judge(world, partition, what, &error);
+            let Control::Unremoved(start, _) = error else { return };
+            start
         }
+    };
+    let checked = world.parts[partition].oracle.borrow_mut().trimmed(start, world.latest_us());
+    if let Err(broken) = checked {
+        world.fail(format!("partition {partition}: {broken}"));
     }
 }
 

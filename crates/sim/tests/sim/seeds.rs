@@ -33,3 +33,8 @@ fn the_same_seed_is_the_same_run() {
 fn a_crash_may_interrupt_the_final_retention_pass() {
     corelog_sim::regressions::a_crash_may_interrupt_the_final_retention_pass();
 }
+
+#[test]
+fn a_deletion_that_leaves_files_has_moved_the_start() {
+    corelog_sim::regressions::a_deletion_that_leaves_files_has_moved_the_start();
+}
