@@ -102,8 +102,11 @@ pub(crate) async fn receive(
         snapshot.starts = reader.receive(PATIENCE).await?;
     }
     // From here on, no earlier leader can append entries that contradict what is staged.
+    // With the commit, a node that already has these entries from this leader applies them. Otherwise
+    // openraft before 0.10.2 installs the snapshot, and forgets that it has submitted the later entries.
+    let leader_commit = snapshot.meta.last_log_id;
     let greeting =
-        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit };
     if let AppendEntriesResponse::HigherVote(later) =
         raft.append_entries(greeting).await.map_err(io::Error::other)?
     {

@@ -17,6 +17,8 @@ use tempfile::TempDir;
 
 use crate::entry::{Command, Entry, LeaderId, Life, LogId, Unstamped};
 use crate::net::peers::Peers;
+use crate::replicate::peer::Network;
+use crate::shared::{Raft, Running, Shared};
 use crate::store::{Checkpoint, Fetched, Store, open_wal};
 use crate::timing::Timing;
 use crate::{Addresses, Credentials, DIRECTORY, Options, Record};
@@ -59,6 +61,12 @@ fn directory() -> TempDir {
 
 fn copy(from: &Path, to: &Path) {
     assert!(Program::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
+}
+
+fn options(dir: &Path) -> Options {
+    let secret = dir.join("secret");
+    fs::write(&secret, [b'x'; 16]).unwrap();
+    Options::new(dir, Addresses::default(), Credentials::load(&secret, None).unwrap())
 }
 
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
@@ -159,19 +167,24 @@ impl Rig {
         let builder =
             Engine::builder(dir.path()).shards(1).pin(false).huge_pages(false).limits(limits);
         let engine = builder.state_machine(true).strict_directories(true).open().unwrap();
-        let (secret, cluster) = (dir.path().join("secret"), dir.path().join(DIRECTORY));
-        fs::write(&secret, [b'x'; 16]).unwrap();
-        let options = Options::new(
-            dir.path(),
-            Addresses::default(),
-            Credentials::load(&secret, None).unwrap(),
-        );
+        let (options, cluster) = (options(dir.path()), dir.path().join(DIRECTORY));
         let record = Kept(fs::read(dir.path().join("record")).unwrap_or_default().into());
         let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(record));
         let peers = Peers::new(options.credentials, Timing::DEFAULT);
         let store =
             Store::open(engine.client(), wal.client(), &cluster, record.clone(), peers).await?;
         Ok(Rig { store, record, _engines: [engine, wal], dir })
+    }
+
+    /// Hands the store to openraft, which calls no election.
+    pub(super) async fn run(&self) -> Running {
+        let (store, proposals) = (self.store.clone(), tokio::sync::mpsc::channel(1).0);
+        let shared =
+            Arc::new(Shared::new(options(self.dir.path()), store.client.clone(), proposals));
+        let (id, config) = (store.state().own.id, shared.timing().raft_config().unwrap());
+        let network = Network { shared: Arc::clone(&shared), store: store.clone() };
+        let raft = Raft::new(id, config, network, store.clone(), store.clone()).await.unwrap();
+        Running::new(shared, raft, store)
     }
 
     pub(super) fn image(&self) -> Image {

@@ -1,8 +1,14 @@
 //! Snapshots that meet hidden batches, deletions and interruptions.
 
+use corelog_testkit::wait::LIMIT;
+use openraft::RaftLogReader;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::RaftLogStorage;
 
 use super::rig::{LARGE, P, Rig, SMALL, log_id};
+use crate::entry::{Level, Vote};
+use crate::net::frame::Connection;
+use crate::replicate::snapshot;
 
 /// A leader of term 2 with the tags 1 to 6 in its checkpoint, and a follower that has the first one and
 /// four entries of term 1 that were never committed.
@@ -50,6 +56,36 @@ async fn hidden_batches_beyond_a_snapshot_go_unless_the_log_agrees_with_it() {
             (vec![1], 3)
         );
     }
+}
+
+#[tokio::test]
+async fn a_snapshot_may_end_within_the_entries_that_its_leader_has_sent() {
+    let mut leader = Rig::founder().await;
+    let (follower, founded) = (leader.follower().await, leader.store.state().last());
+    leader.send(2, &[1, 2, 3, 4].map(|tag| (tag, SMALL))).await;
+    leader.store.release(u64::MAX);
+    let entries = leader.store.limited_get_log_entries(1, 5).await.unwrap();
+    assert_eq!(entries.len(), 4);
+    leader.apply_below(3).await;
+    leader.checkpoint().await;
+    let (node, vote) = (follower.run().await, Vote::new_committed(2, 1));
+    let append = async |prev_log_id, entries, leader_commit| {
+        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
+        assert!(node.raft.append_entries(request).await.unwrap().is_success());
+    };
+    // The leader misses this acknowledgement, and the follower misses the commit.
+    append(founded, entries, None).await;
+    let checkpoint = leader.store.state().checkpoint.clone().unwrap();
+    let (ours, theirs) = tokio::io::duplex(1 << 16);
+    let [ours, theirs] = [ours, theirs].map(|it| Connection::new(Box::new(it)));
+    tokio::try_join!(
+        snapshot::send(ours, &leader.store, vote, &checkpoint, Level::Two),
+        snapshot::receive(theirs, &node, Level::Two),
+    )
+    .unwrap();
+    append(Some(log_id(2, 4)), Vec::new(), Some(log_id(2, 4))).await;
+    node.raft.wait(Some(LIMIT)).applied_index(Some(4), "all entries").await.unwrap();
+    assert_eq!(follower.visible().await, [1, 2, 3, 4]);
 }
 
 #[tokio::test]
