@@ -44,14 +44,16 @@ pub struct Ownership {
 pub(crate) enum Role {
     Undecided,
     Owner,
-    Reader,
+    Fenced,
+    ReadOnly,
 }
 
 impl Ownership {
     pub(crate) fn role(&self, incarnation: u64) -> Role {
         match self.generation(incarnation) {
             Some(_) => Role::Owner,
-            None if self.is_fenced() || self.is_read_only.load(Ordering::Acquire) => Role::Reader,
+            None if self.is_read_only.load(Ordering::Acquire) => Role::ReadOnly,
+            None if self.is_fenced() => Role::Fenced,
             None => Role::Undecided,
         }
     }

@@ -43,10 +43,30 @@ fn a_killed_broker_is_handed_over_to_a_drill_and_to_its_backup() {
     assert_eq!(owner.check(0), 15);
     drop(owner);
 
-    place.start("data", "").send(10..11);
+    // Only a broker without its bucket assigns these offsets again.
+    place.start("data", "--tier off").send(10..11);
     run(&place, "data", "--take-over", 1, "differs from offset 10");
     run(&place, "data", "--take-over --keep-local", 0, "kept the local messages from offset 10");
     assert_eq!(place.start("data", "").check(0), 11);
+}
+
+#[test]
+fn an_older_directory_refuses_sends_until_it_takes_the_bucket_over() {
+    let place = Place::new();
+    let mut former = place.filled(5);
+    run(&place, "data", "--backup backup", 0, "backup");
+    former.send(5..9);
+    former.await_value("evicted_segments_total", 2);
+    drop(former);
+    let mut older = place.start("backup", "");
+    older.await_value("fenced", 1);
+    assert_ne!(send(&mut older.client, &to(0), &["refused"]).status(), 0);
+    older.http.await_get("/ready", 503, "the bucket holds later messages");
+    drop(older);
+    run(&place, "backup", "--take-over", 0, "next offset 8");
+    let mut owner = place.start("backup", "");
+    owner.send(8..9);
+    assert_eq!(owner.check(0), 9);
 }
 
 #[test]

@@ -28,7 +28,7 @@ use crate::signal::before;
 use crate::tier::remote::Remote;
 use crate::tier::salvage::fetch;
 use crate::tier::schedule::{Job, Member};
-use crate::tier::{Tier, TierError, TierStats, copy, is_over};
+use crate::tier::{Role, Tier, TierError, TierStats, copy, is_over};
 
 /// After a probe has failed, the shard skips the others for this many times as long as it took.
 const PROBE_PAUSE_FACTOR: u32 = 12;
@@ -89,9 +89,12 @@ impl<P: Platform> Tiering<P> {
         let mut state = self.state();
         change(&mut state);
         self.state.set(state);
-        let role = self.tier.ownership.role(self.log.place.incarnation);
-        let conditions = state.conditions(role, self.remote.is_known(), self.tier.now_us());
+        let conditions = state.conditions(self.role(), self.remote.is_known(), self.tier.now_us());
         self.log.host().set_conditions(&conditions);
+    }
+
+    fn role(&self) -> Role {
+        self.tier.ownership.role(self.log.place.incarnation)
     }
 
     /// The generation with which the partition may write to the bucket.
@@ -110,7 +113,7 @@ impl<P: Platform> Tiering<P> {
 
     fn schedule(self: &Rc<Self>, job: Job) {
         let is_due = || match job {
-            Job::Probe => self.state().bucket_end == BucketEnd::Unread,
+            Job::Probe => self.state().needs_probe(self.role()),
             Job::Remote => self.is_round_due(),
             Job::Local => self.is_local_job_due(),
         };
@@ -155,9 +158,8 @@ impl<P: Platform> Tiering<P> {
             None
         };
         let ((failed_us, took), mut end) = (tier.failed_probe.get(), None);
-        if log.status.holds(Condition::Starting)
-            && is_over(took * PROBE_PAUSE_FACTOR, failed_us, began_us)
-        {
+        let is_needed = || self.state().needs_probe(self.role());
+        if is_needed() && is_over(took * PROBE_PAUSE_FACTOR, failed_us, began_us) {
             let read = before(tier.platform.clock().sleep(START_TIMEOUT), read);
             let read = before(log.status.refused(Operation::Poll), read);
             end = read.await.ok_or(TierError::Closed)?.flatten();
@@ -166,7 +168,7 @@ impl<P: Platform> Tiering<P> {
         }
         let has_published = !self.remote.known.borrow().segments.is_empty();
         match end {
-            _ if self.state().bucket_end != BucketEnd::Unread => {}
+            _ if !is_needed() => {}
             Some(0) if has_published => self.update(|state| state.bucket_end = BucketEnd::Unlisted),
             Some(end) => self.compare_end(end),
             None => self.update(|state| state.bucket_end = BucketEnd::Unknown),

@@ -39,7 +39,7 @@ pub(super) enum BucketEnd {
     /// The manifest is lost, so the first round has to look at the objects.
     Unlisted,
     Ahead,
-    /// The store has failed. Appends continue, and the first round compares the ends.
+    /// The store has failed. Appends continue until the ends can be compared.
     Unknown,
     #[default]
     NotAhead,
@@ -75,6 +75,12 @@ impl State {
 
     pub(super) fn job(&self, job: Job) -> JobState {
         self.jobs[job as usize]
+    }
+
+    /// A fenced directory runs no round that would make up for a failed probe, so it probes again.
+    pub(super) fn needs_probe(&self, role: Role) -> bool {
+        let is_repeated = self.bucket_end == BucketEnd::Unknown && role == Role::Fenced;
+        role != Role::ReadOnly && (self.bucket_end == BucketEnd::Unread || is_repeated)
     }
 
     /// False while `job` is queued, or backs off after a failure.
@@ -118,14 +124,14 @@ impl State {
         let is_expected =
             if job.failures == 0 { job.is_queued || is_early } else { job.has_disk_error };
         let (is_starting, is_behind) = match (self.bucket_end, role) {
-            // A reader's appends never reach the bucket.
-            (BucketEnd::NotAhead | BucketEnd::Unknown, _) | (_, Role::Reader) => (false, false),
+            // A read-only restore never claims the bucket. A fenced directory may still take it over.
+            (BucketEnd::NotAhead | BucketEnd::Unknown, _) | (_, Role::ReadOnly) => (false, false),
             (BucketEnd::Unread, _) => (true, false),
             (BucketEnd::Unlisted, _) => (is_early, false),
             (BucketEnd::Ahead, Role::Undecided) => (is_early, !is_early),
-            (BucketEnd::Ahead, Role::Owner) => (false, true),
+            (BucketEnd::Ahead, Role::Owner | Role::Fenced) => (false, true),
         };
-        let may_compare = role != Role::Reader || job.is_queued;
+        let may_compare = matches!(role, Role::Owner | Role::Undecided) || job.is_queued;
         [
             (Condition::BehindBucket, is_behind),
             (Condition::Diverged, self.is_diverged),

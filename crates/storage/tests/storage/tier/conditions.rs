@@ -2,12 +2,14 @@
 //! The broker's `tier/conditions.rs` does the same for the commands.
 
 use std::path::PathBuf;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 
+use bytes::Bytes;
 use corelog_io::sim::{Fault, errno};
 use corelog_io::{IoError, IoOp};
 use corelog_storage::{
-    Condition, Event, From, Journal, LossQuery, Operation, PollError, Remedy, Replay, Verdict,
+    Condition, Event, From, Journal, LossQuery, Operation, PollError, Remedy, RepairSource, Replay,
+    SourceError, Verdict,
 };
 
 use super::*;
@@ -15,8 +17,23 @@ use crate::common::{append, consumer, log_file, poll};
 
 /// The damaged batch, in a sealed segment that is not uploaded at first.
 const DAMAGED: u64 = 22;
+const BATCH_BYTES: usize = 2_352;
+/// The byte of that segment whose bits are inverted.
+const DAMAGED_BYTE: usize = 3_000;
 
 type Files = Vec<(Vec<u8>, PathBuf)>;
+
+/// A sound copy of the segment that holds [`DAMAGED`].
+#[derive(Debug)]
+struct SoundCopy(Bytes);
+
+impl RepairSource for SoundCopy {
+    fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+        let batches = self.0.chunks(BATCH_BYTES).map(Bytes::copy_from_slice);
+        let batch = (20..30).step_by(2).zip(batches).find(|it| it.0 == offset & !1);
+        Box::pin(std::future::ready(batch.map(|it| it.1).ok_or(SourceError::Behind)))
+    }
+}
 
 impl World {
     fn files(&self) -> Files {
@@ -38,7 +55,14 @@ impl World {
         self.segment(&node, &mut model, 5, 1_000).await;
         node.log.close().await.unwrap();
         self.bring_up();
-        self.sim.disk().overwrite(log_file(20), 3_000, b"damage").unwrap();
+        self.sim.disk().put(log_file(20), &self.inverted()).unwrap();
+    }
+
+    /// The segment that holds [`DAMAGED`], with the damage added or undone. Empty if it is missing.
+    fn inverted(&self) -> Vec<u8> {
+        let mut bytes = self.sim.disk().contents(log_file(20)).unwrap_or_default();
+        bytes.get_mut(DAMAGED_BYTE).into_iter().for_each(|byte| *byte = !*byte);
+        bytes
     }
 
     /// Returns a node in `condition`, and the files that an operator would put back.
@@ -127,7 +151,14 @@ impl World {
             Operation::AcceptLoss => text(log.losses(LossQuery::Accept(DAMAGED..24)).await),
             Operation::Trim => text(log.trim(10).await),
             Operation::Backup => text(log.snapshot().await),
-            Operation::Maintain | Operation::HandOver | Operation::Ready => {
+            Operation::Maintain => {
+                log.set_repair_source(Some(Arc::new(SoundCopy(self.inverted().into()))));
+                let _ = poll(log, From::Offset(DAMAGED), 1, 1).await;
+                self.sim.clock().sleep(Duration::from_millis(400)).await;
+                // A repair has no caller, so only the condition names the remedy.
+                text((log.stats().repaired_segments == 1).then_some(()).ok_or(log.condition()))
+            }
+            Operation::HandOver | Operation::Ready => {
                 unreachable!("no call of a partition; the broker's test has them")
             }
         }
@@ -153,7 +184,12 @@ async fn check(world: &World, condition: Condition, operation: Operation) -> Res
     let outcome = world.at_once(call.as_mut()).await;
     world.bring_up();
     world.sim.disk().lift_all();
-    let error = match (condition.verdict(operation), outcome) {
+    let verdict = match (operation, condition.verdict(Operation::ConfirmLoss)) {
+        // A repair starts, but tries the bucket before the other copy.
+        (Operation::Maintain, wait @ Verdict::Wait(_)) => wait.max(condition.verdict(operation)),
+        _ => condition.verdict(operation),
+    };
+    let error = match (verdict, outcome) {
         (Verdict::Proceed, Some(Ok(()))) => return Ok(()),
         (Verdict::Wait(Event::BucketRead), None) => {
             world.claim(&node).await.unwrap();
@@ -187,7 +223,9 @@ fn every_operation_follows_the_table_in_every_condition() {
     let mut wrong = Vec::new();
     for (position, &condition) in Condition::ALL.iter().enumerate() {
         assert_eq!(condition as usize, position);
-        for operation in [Append, Poll, Fetch, LongRead, ConfirmLoss, AcceptLoss, Trim, Backup] {
+        for operation in
+            [Append, Poll, Fetch, LongRead, ConfirmLoss, AcceptLoss, Trim, Maintain, Backup]
+        {
             let mut world = World::new();
             world.sim.run(world.prepare());
             world.config.local_bytes = u64::MAX;
@@ -294,6 +332,29 @@ fn a_probe_that_met_an_outage_is_made_up_for() {
         world.sleep(1).await;
         assert_eq!(node.log.condition(), Condition::BehindBucket);
     });
+}
+
+#[test]
+fn a_fenced_directory_assigns_no_offset_that_the_bucket_holds() {
+    for (has_outage, is_outdated) in [(false, true), (true, true), (true, false)] {
+        let world = World::new();
+        world.sim.run(async {
+            match is_outdated {
+                true => outdated(&world).await,
+                false => drop(world.published().await),
+            }
+            world.owner.update(|owner| Owner { sequence: owner.sequence - 1, ..owner });
+            has_outage.then(|| world.take_down(Duration::ZERO));
+            let node = world.open().await;
+            world.sleep(1).await;
+            world.bring_up();
+            assert!(matches!(world.claim(&node).await, Err(TierError::Fenced)));
+            world.sleep(10).await;
+            let refusal = world.run(&node.log, Operation::Append).await.err();
+            let expected = is_outdated.then(|| Condition::BehindBucket.to_string());
+            assert_eq!(refusal, expected, "outage: {has_outage}");
+        });
+    }
 }
 
 #[test]
