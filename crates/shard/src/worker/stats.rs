@@ -6,7 +6,7 @@ use std::rc::Rc;
 use corelog_io::Platform;
 use corelog_storage::Journal;
 
-use crate::error::ControlError;
+use crate::error::{ControlError, PartitionFailure};
 use crate::transport::payload::{ConsumerLag, ShardStats};
 use crate::transport::records::Lend;
 use crate::transport::reply::Reply;
@@ -23,7 +23,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// asked for, too: of a run of them at a time, so that ten thousand keep nobody waiting.
     pub(crate) fn stats(self: &Rc<Self>, partitions: bool, reply: Reply<ShardStats, ControlError>) {
         if !partitions {
-            return reply.send(Ok(self.totals()));
+            let failed = self.partitions.borrow().failures();
+            return reply.send(Ok(self.totals(failed)));
         }
         let state = Rc::clone(self);
         self.spawn(async move {
@@ -53,13 +54,13 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 }
                 state.yield_now().await;
             }
-            let totals = state.totals();
+            let totals = state.totals(failed);
             let tasks = totals.tasks - 1;
-            reply.send(Ok(ShardStats { partitions: all, consumers, failed, tasks, ..totals }));
+            reply.send(Ok(ShardStats { partitions: all, consumers, tasks, ..totals }));
         });
     }
 
-    fn totals(&self) -> ShardStats {
+    fn totals(&self, failed: Vec<PartitionFailure>) -> ShardStats {
         let (handle, shared) = (&self.seat.handle, &self.shared);
         let (appends_in_flight, append_bytes_in_flight) = handle.appends.budget().in_flight();
         ShardStats {
@@ -70,7 +71,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             damaged_segments: shared.damaged_segments(),
             partitions: Vec::new(),
             consumers: Vec::new(),
-            failed: self.partitions.borrow().failures(),
+            failed,
             requests: self.requests.get(),
             runs: self.runs.get(),
             mailbox: handle.waiting(),

@@ -8,7 +8,7 @@ use super::{Partition, Start};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::config::{LogConfig, Place};
-use crate::consumers::{self, Consumers, Found, Listed};
+use crate::consumers::{Consumers, Found, Table};
 use crate::dir::manifest::{Bounds, Marker, empty_at};
 use crate::error::OpenError;
 use crate::recover::{OpenDamage, OpenReport, Opened, Records, published};
@@ -28,10 +28,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let Some((remote, tier)) = published(&shared, &place).await?.zip(shared.tier()) else {
             return Err(OpenError::Missing { dir: place.dir });
         };
-        let (_, table, _) =
-            consumers::load(&shared, &place.dir, place.incarnation, Listed::default()).await;
-        let (consumers, _) =
-            Consumers::new(Found::Stored(remote.offsets.clone()), table, remote.end());
+        let offsets = Found::Stored(remote.offsets.clone());
+        let (consumers, _) = Consumers::new(offsets, Table::default(), remote.end());
         let end = empty_at(remote.end(), remote.last_timestamp);
         let why = format!(
             "the partition's files are missing, so it only serves what the bucket holds; put them back and restart, \

@@ -161,10 +161,9 @@ async fn recover<P: Platform>(
     journaled: &[Entry],
     synced: Option<Mark>,
 ) -> Result<(Opened<P>, OpenReport), OpenError> {
-    match crate::recover::open(shared, place, config, journaled, synced).await {
-        Err(OpenError::Io(error)) if shared.gave_back(&error).await => {
-            crate::recover::open(shared, place, config, journaled, synced).await
-        }
+    let open = || crate::recover::open(shared, place, config, journaled, synced);
+    match open().await {
+        Err(OpenError::Io(error)) if shared.gave_back(&error).await => open().await,
         recovered => recovered,
     }
 }
@@ -220,16 +219,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         report.stored_groups = consumers.group_ids();
         let recorded = std::mem::take(&mut start.opened.records.damaged);
         let inner = Self::assemble(shared, place, config, start, consumers);
-        // Before an append could give an offset that counts as consumed.
-        if must_store
-            && inner.appender.borrow().fault().is_none()
+        // Lowered offsets must be durable before an append reuses an offset that counts as consumed.
+        if !must_store {
+            inner.store_offsets_soon();
+        } else if inner.appender.borrow().fault().is_none()
             && let Err(error) = inner.store_offsets_now().await
         {
             inner.poison(error);
             report.read_only = true;
-        }
-        if !must_store {
-            inner.store_offsets_soon();
         }
         inner.offsets_unread();
         if let Some(tiering) = &inner.tiering {
@@ -262,7 +259,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             place.partition_id,
             Rc::clone(&config),
             shared.limits(),
-            life.tally().clone(),
+            life.tally.clone(),
             start,
             opened.end,
             &opened.last_block,
@@ -283,7 +280,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             shared: shared.clone(),
             place: Rc::clone(&place),
             config: Rc::clone(&config),
-            tally: life.tally().clone(),
+            tally: life.tally.clone(),
             end: appender.clone(),
             segments: RefCell::new(Segments::new(segments)),
             index: RefCell::new(opened.index),

@@ -97,7 +97,7 @@ struct Inner<P: Platform> {
 pub(crate) struct Life<P: Platform> {
     shared: Shared<P>,
     number: u64,
-    tally: Tally,
+    pub(crate) tally: Tally,
     poisoned: Cell<bool>,
 }
 
@@ -435,11 +435,6 @@ impl<P: Platform> Drop for Held<P> {
 }
 
 impl<P: Platform> Life<P> {
-    /// What the partition counts.
-    pub(crate) fn tally(&self) -> &Tally {
-        &self.tally
-    }
-
     /// The partition has a fault, until its end.
     pub(crate) fn poisoned(&self) {
         if !self.poisoned.replace(true) {
