@@ -77,8 +77,9 @@ fn is_transient(cause: &(dyn StdError + 'static)) -> bool {
         | (.., Some(storage::OffsetError::Unreadable(error))) => error,
         _ => return is_always_transient(cause),
     };
-    // Waiting neither brings a file back nor makes a newer format readable.
-    !matches!(read.source.kind(), io::ErrorKind::NotFound | io::ErrorKind::Unsupported)
+    // Waiting does not bring a file back, grant access to it or make a newer format readable.
+    use io::ErrorKind::{NotFound, PermissionDenied, Unsupported};
+    !matches!(read.source.kind(), NotFound | PermissionDenied | Unsupported)
 }
 
 fn is_always_transient(cause: &(dyn StdError + 'static)) -> bool {

@@ -31,6 +31,7 @@ fn an_error_says_whether_to_retry_and_whether_the_batch_may_be_stored() {
         (PollError::Closed.into(), false, false),
         (poll(io::ErrorKind::TimedOut.into()), true, false),
         (poll(io::ErrorKind::NotFound.into()), false, false),
+        (poll(io::ErrorKind::PermissionDenied.into()), false, false),
         (poll(io::Error::other(Condition::NoStore)), false, false),
         (poll(io::Error::other(Condition::Poisoned)), false, false),
         (storage::AppendError::OutOfService(Condition::BehindBucket).into(), false, false),
