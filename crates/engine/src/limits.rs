@@ -14,6 +14,8 @@ const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// Longer durations are clamped to this, 100 years, so that adding one to an instant cannot overflow.
 pub(crate) const FOREVER: Duration = Duration::from_secs(100 * 365 * 86_400);
+/// The pause before the engine repeats one of its own requests that got `Busy`.
+pub(crate) const BUSY_WAIT: Duration = Duration::from_millis(1);
 /// No limit is higher.
 const MAX: usize = 1 << 40;
 const WRITE_BYTES_MIN: usize = 4 * MIB;

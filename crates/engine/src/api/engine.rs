@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards, Unavailable};
 
@@ -17,10 +17,8 @@ use crate::api::error::CloseError;
 use crate::data_dir::lock::DirLock;
 use crate::jobs::guests::{Door, Refused};
 use crate::jobs::run::{self, Answer, RunError};
+use crate::limits::BUSY_WAIT;
 use crate::runtime::{ShardEnd, ShardThreads};
-
-/// How long to wait before a full mailbox is asked again to take the request to close.
-const BUSY_WAIT: Duration = Duration::from_millis(1);
 
 /// An open storage engine. Its shard threads run until it is closed.
 ///

@@ -10,7 +10,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
 use corelog_format::tier::{OWNER_FILE, RemoteManifest};
 use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, Manifest, SLOT_LEN, segment_file_name};
@@ -27,11 +26,10 @@ use super::tier::settings::Tier;
 use crate::catalog::{CatalogCopy, CatalogError, Entry, Jobs, Model, NotTaken};
 use crate::data_dir::{DataDir, create_dirs, durable, list, sync_dir};
 use crate::lifecycle::reconcile::Works;
+use crate::limits::BUSY_WAIT;
 
 /// Partitions that flush at a time.
 const SNAPSHOTS_IN_FLIGHT: usize = 64;
-/// How long to wait before a full queue is tried again.
-const BUSY_WAIT: Duration = Duration::from_millis(1);
 
 const MARKER_TEXT: &str = "This backup is being written or was interrupted. Do not restore it.\n";
 

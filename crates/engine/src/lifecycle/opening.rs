@@ -21,12 +21,11 @@ use crate::lifecycle::progress::Meter;
 use crate::lifecycle::tier::bucket_check::{BucketCheck, STORE_TIMEOUT, Unread};
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::trash::Trash;
+use crate::limits::BUSY_WAIT;
 use crate::observe::Events;
 
 /// Openings on their way at a time, all shards together; each shard limits its own further.
 const IN_FLIGHT_MAX: usize = 512;
-/// How long to wait where a mailbox has no room.
-const BUSY_WAIT: Duration = Duration::from_millis(1);
 /// A process that was killed holds its segments' locks until the kernel has ended its last writes,
 /// which may be after its death. So long that is waited for, and so often looked.
 pub(super) const LOCKED_PATIENCE: Duration = Duration::from_secs(10);

@@ -21,12 +21,11 @@ use crate::lifecycle::opening::{
 use crate::lifecycle::progress::Meter;
 use crate::lifecycle::tier::settings::Tier;
 use crate::lifecycle::trash::Trash;
+use crate::limits::BUSY_WAIT;
 use crate::observe::Events;
 
 /// Closings on their way at a time.
 const IN_FLIGHT_MAX: usize = 512;
-/// How long to wait before a full mailbox is asked again, or a partition that is being opened.
-const BUSY_WAIT: Duration = Duration::from_millis(1);
 /// A partition that is being opened or reopened is closed behind that; so long it is waited for.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(60);
 

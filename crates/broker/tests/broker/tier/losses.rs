@@ -290,6 +290,23 @@ fn a_truncated_tail_is_listed_until_it_is_accepted() {
 }
 
 #[test]
+fn a_hand_over_fails_until_a_truncated_tail_is_accepted() {
+    let mut place = with_messages("16MiB", 2);
+    let manifest = place.path(PARTITION).join("manifest");
+    let earlier_mark = fs::read(&manifest).unwrap();
+    place.start("data", "").send(2..6);
+    fs::write(&manifest, &earlier_mark).unwrap();
+    damage(&segment(&place, 0), 2);
+    place.url = place.path("cold").display().to_string();
+    // The first command truncates the tail itself.
+    for expected in ["truncated 4 or more messages", "corelog-broker --losses"] {
+        run(&place, "data", "--hand-over", 1, expected);
+    }
+    run(&place, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
+    run(&place, "data", "--hand-over", 0, "all 1 partitions");
+}
+
+#[test]
 fn files_that_are_back_are_no_loss() {
     let place = with_messages("1MiB", 13);
     for lost in [segment(&place, 4), place.path(PARTITION)] {
@@ -367,7 +384,7 @@ fn polls_use_a_replaced_file_once_it_is_found_sound() {
 }
 
 #[test]
-fn a_second_truncation_at_one_offset_keeps_the_copy_of_the_first() {
+fn a_second_truncation_at_one_offset_keeps_the_first_listed() {
     let place = with_messages("16MiB", 2);
     let (manifest, mut copies) = (place.path(PARTITION).join("manifest"), Vec::new());
     let earlier_mark = fs::read(&manifest).unwrap();
@@ -380,6 +397,14 @@ fn a_second_truncation_at_one_offset_keeps_the_copy_of_the_first() {
         copies.push(copy("altered").unwrap());
     }
     assert!(copies[0] != copies[1] && copy("log.altered.0").unwrap() == copies[0]);
+    // The log has the messages of the second copy, as it does after the journal has restored them.
+    place.start("data", "").send(2..3);
+    let second = place.path(&format!("{PARTITION}/quarantine/{:020}.altered", 2));
+    fs::copy(segment(&place, 0), second).unwrap();
+    run(&place, "data", "--losses", 1, "log.altered.0");
+    run(&place, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");
+    run(&place, "data", "--losses", 0, "No unresolved loss");
+    assert!(copy("log.accepted.0").unwrap() == copies[0]);
 }
 
 #[test]

@@ -22,6 +22,7 @@ use self::verify::Unverified;
 use self::watched::Watched;
 use crate::api::builder::EngineBuilder;
 use crate::api::client::Client;
+use crate::api::losses::{Loss, Survey};
 use crate::lifecycle::tier::read_only::PARTITIONS_AT_ONCE;
 use crate::lifecycle::tier::settings::Tier;
 
@@ -55,6 +56,7 @@ pub fn hand_over(
     let entries = client.control.catalog.model().entries();
     let pending: VecDeque<_> =
         entries.into_iter().map(|entry| (entry.id, entry.incarnation)).collect();
+    check_tails(&client, &pending, timeout)?;
     let progress = HandOverProgress { partitions: pending.len(), ..HandOverProgress::default() };
     let lack = RefCell::new("the store does not respond".to_owned());
     let run = Run {
@@ -68,6 +70,22 @@ pub fn hand_over(
     block_on(or(run.verify(pending), run.supervise(timeout, &mut on_progress)))?;
     engine.close_blocking()?;
     Ok(run.progress())
+}
+
+/// Fails if recovery has truncated messages whose loss was not accepted: only this directory has their copy.
+fn check_tails(
+    client: &Client,
+    partitions: &VecDeque<(PartitionId, u64)>,
+    timeout: Duration,
+) -> Result<(), HandOverError> {
+    let survey = Survey::local(client, Some(timeout));
+    partitions.iter().try_for_each(|&(partition, incarnation)| {
+        let Some(Loss { cause, .. }) = survey.tails(partition, incarnation).pop() else { return Ok(()) };
+        let why = format!(
+            "{cause}; run `corelog-broker --losses` with the same --data and --tier to review and accept the loss"
+        );
+        Err(HandOverError::Partition { partition, why })
+    })
 }
 
 struct Run {
@@ -122,7 +140,13 @@ impl Run {
 
     /// Fails if a partition's condition keeps its log from reaching the bucket.
     async fn check_conditions(&self) -> Result<(), HandOverError> {
-        let Ok(stats) = self.client.stats().await else { return Ok(()) };
+        let stats = loop {
+            match self.client.stats().await {
+                Ok(stats) => break stats,
+                Err(error) => self.lack.replace(error.to_string()),
+            };
+            Delay::new(CHECK_EVERY).await;
+        };
         let mut partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
         partitions.try_for_each(|(id, it)| match it.condition.verdict(Operation::HandOver) {
             Verdict::Proceed | Verdict::Wait(_) => Ok(()),

@@ -1,7 +1,7 @@
 //! Checks decisions against the current evidence, then records and applies them.
 
-use std::io;
 use std::ops::Range;
+use std::{io, iter};
 
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
@@ -85,29 +85,54 @@ impl Survey<'_> {
 
     /// The partition verifies and records all ranges in one search.
     fn accept_messages(&self, id: PartitionId, decisions: &[Decision]) -> Vec<Outcome> {
-        let files = self.segment_files(id);
-        let unchanged =
-            |it: &Decision| Some(it.messages()?.1).filter(|at| it.names(&files.evidence(at)));
-        let ranges = Vec::from_iter(decisions.iter().map(unchanged));
-        let query = LossQuery::AcceptEach(ranges.iter().flatten().cloned().collect());
-        let found = match self.query(id, &query).map(|it| self.partition(id, Some(it))) {
-            Some(Ok(found)) => found,
-            None => return ranges.iter().map(|_| Err(AcceptError::TimedOut)).collect(),
-            Some(Err(error)) => {
-                let rest = ranges[1..].iter().map(|_| AcceptError::Interrupted);
-                return [error.into()].into_iter().chain(rest).map(Err).collect();
-            }
+        self.try_accept_messages(id, decisions).unwrap_or_else(|error| {
+            let rest = match error {
+                AcceptError::TimedOut => || AcceptError::TimedOut,
+                _ => || AcceptError::Interrupted,
+            };
+            iter::once(error)
+                .chain(iter::repeat_with(rest))
+                .take(decisions.len())
+                .map(Err)
+                .collect()
+        })
+    }
+
+    fn try_accept_messages(
+        &self,
+        id: PartitionId,
+        decisions: &[Decision],
+    ) -> Result<Vec<Outcome>, AcceptError> {
+        let search = |query: LossQuery| -> Result<_, AcceptError> {
+            let response = self.query(id, &query).ok_or(AcceptError::TimedOut)?;
+            Ok(self.partition(id, Some(response))?)
         };
-        let outcome = |offsets: Option<Range<u64>>| {
-            let Range { start, end } = offsets.ok_or(AcceptError::Changed)?;
-            let mut parts =
-                found.iter().filter(|it| it.offsets.start < end && start < it.offsets.end);
-            if parts.clone().any(|loss| loss.is_uncertain) {
+        let files = self.segment_files(id);
+        let chosen = || decisions.iter().filter_map(|it| Some((it, it.messages()?.1)));
+        // The partition does not see a file that was put back while it was open. A listing does.
+        let may_be_back = chosen().any(|(_, offsets)| files.may_have_new(offsets));
+        let listed = if may_be_back { search(LossQuery::Known)? } else { Vec::new() };
+        let check = |(decision, offsets): (&Decision, Range<u64>)| {
+            if parts(&listed, &offsets).any(|loss| loss.state == LossState::Returned) {
+                return Err(AcceptError::NotLost);
+            }
+            decision.names(&files.evidence(&offsets)).then_some(offsets).ok_or(AcceptError::Changed)
+        };
+        let ranges = Vec::from_iter(chosen().map(check));
+        let found = search(LossQuery::AcceptEach(ranges.iter().flatten().cloned().collect()))?;
+        let outcome = |offsets: Range<u64>| {
+            if parts(&found, &offsets).any(|loss| loss.is_uncertain) {
                 return Err(AcceptError::Uncertain);
             }
-            let is_lost = parts.any(|loss| matches!(loss.id, LossId::Messages(..)));
+            let is_lost =
+                parts(&found, &offsets).any(|loss| matches!(loss.id, LossId::Messages(..)));
             is_lost.then_some(Effective::Now).ok_or(AcceptError::NotLost)
         };
-        ranges.into_iter().map(outcome).collect()
+        Ok(ranges.into_iter().map(|offsets| outcome(offsets?)).collect())
     }
+}
+
+/// The losses that overlap `offsets`.
+fn parts<'a>(losses: &'a [Loss], offsets: &'a Range<u64>) -> impl Iterator<Item = &'a Loss> {
+    losses.iter().filter(|it| it.offsets.start < offsets.end && offsets.start < it.offsets.end)
 }

@@ -24,7 +24,7 @@ use std::{fmt, io};
 use corelog_io::IoError;
 use corelog_shard::{ControlError, PartitionId};
 
-use self::survey::Survey;
+pub(crate) use self::survey::Survey;
 use crate::api::client::Client;
 use crate::api::error::ReopenError;
 

@@ -20,20 +20,18 @@ use crate::catalog::now_us;
 use crate::data_dir::{Contents, DataDir, list};
 use crate::lifecycle::decision::Marker;
 use crate::lifecycle::tier::bucket_check::{Unread, before};
-use crate::limits::FOREVER;
+use crate::limits::{BUSY_WAIT, FOREVER};
 
 /// Partitions that are searched at a time.
 const AT_ONCE: usize = 8;
 /// A search ends with the partition in which it has found this many.
 const LOSSES_MAX: usize = 10_000;
-/// The pause before a request that got `Busy` is repeated.
-pub(super) const BUSY_WAIT: Duration = Duration::from_millis(1);
 
 /// A partition's response. `None` if the deadline has passed.
 pub(super) type Response<T> = Option<Result<T, ControlError>>;
 
 /// The context of one listing or acceptance.
-pub(super) struct Survey<'a> {
+pub(crate) struct Survey<'a> {
     pub(super) client: &'a Client,
     pub(super) dir: &'a DataDir,
     pub(super) deadline: Instant,
@@ -50,14 +48,20 @@ impl<'a> Survey<'a> {
         if ShardThread::is_current() {
             return Err(Unavailable::OnShard.into());
         }
+        let (control, survey) = (&*client.control, Survey::local(client, timeout));
+        let mut incarnations = Vec::from_iter(control.catalog.model().incarnations().into_keys());
+        incarnations.sort_unstable();
+        let bucket = control.works.opener().bucket.verify(&incarnations, survey.deadline);
+        Ok(Survey { bucket, ..survey })
+    }
+
+    /// A survey that has not checked the bucket, so it must not accept anything.
+    pub(crate) fn local(client: &'a Client, timeout: Option<Duration>) -> Self {
         let control = &*client.control;
         let deadline = Instant::now() + timeout.unwrap_or(FOREVER).min(FOREVER);
         // Pinned, so that no request reaches a later partition with the same id.
         let shards = control.shards.client(&ClientLimits::default()).pinned();
-        let mut incarnations = Vec::from_iter(control.catalog.model().incarnations().into_keys());
-        incarnations.sort_unstable();
-        let bucket = control.works.opener().bucket.verify(&incarnations, deadline);
-        Ok(Survey { client, dir: control.works.dir(), deadline, bucket, shards })
+        Survey { client, dir: control.works.dir(), deadline, bucket: Ok(()), shards }
     }
 
     pub(super) fn all(&self, reads_all: bool) -> Result<Vec<Loss>, ControlError> {
@@ -261,6 +265,12 @@ impl SegmentFiles {
     pub(super) fn evidence(&self, offsets: &Range<u64>) -> String {
         let files = self.files.iter().filter(|(base, _)| offsets.contains(base)).count();
         format!("incarnation {} has {files} files there", self.incarnation)
+    }
+
+    /// True if a file that may hold some of `offsets` has changed since the engine started.
+    pub(super) fn may_have_new(&self, offsets: Range<u64>) -> bool {
+        let bases = self.files.iter().map(|(base, _)| *base);
+        self.has_new(bases.filter(|base| *base <= offsets.start).max().unwrap_or(0)..offsets.end)
     }
 
     /// True if a file that startup has not seen begins within `offsets`.

@@ -9,57 +9,61 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use corelog_format::{
-    BATCH_HEADER_LEN, BatchHeader, QUARANTINE_DIR, next_any_header, segment_file_name,
+    BATCH_HEADER_LEN, BatchHeader, QUARANTINE_DIR, altered_file_name, next_any_header,
+    segment_file_name,
 };
 use corelog_io::IoError;
 use corelog_shard::{PartitionId, PollError};
 use futures_timer::Delay;
 
-use super::survey::{BUSY_WAIT, Survey, unverified};
+use super::survey::{Survey, unverified};
 use super::{Loss, LossId};
 use crate::api::poll::Poll;
-use crate::data_dir::durable;
 use crate::data_dir::quarantine::Quarantine;
+use crate::data_dir::{durable, list};
 use crate::lifecycle::tier::bucket_check::before;
+use crate::limits::BUSY_WAIT;
 
 impl Survey<'_> {
-    pub(super) fn tails(&self, id: PartitionId, incarnation: u64) -> Vec<Loss> {
+    pub(crate) fn tails(&self, id: PartitionId, incarnation: u64) -> Vec<Loss> {
         // A cluster refills its committed offsets, or lists them as lost messages.
         if self.client.control.works.opener().rules.state_machine {
             return Vec::new();
         }
         let losses = Quarantine::new(self.dir.root()).altered(id).and_then(|offsets| {
-            offsets
-                .into_iter()
-                .filter_map(|at| self.tail(id, incarnation, at).transpose())
-                .collect()
+            offsets.into_iter().map(|at| self.tails_at(id, incarnation, at)).collect()
         });
-        losses.unwrap_or_else(|why| {
+        losses.map(|all: Vec<_>| all.concat()).unwrap_or_else(|why| {
             vec![unverified(id, &format!("cannot read its quarantine: {why}"))]
         })
     }
 
-    /// `None` if the messages are back in the log, or would have been deleted by now.
-    fn tail(&self, id: PartitionId, incarnation: u64, offset: u64) -> io::Result<Option<Loss>> {
-        let path = self.copy_of_tail(id, offset);
-        let (file, last) = (fs::metadata(&path)?, last_header(&path, id, offset)?);
+    /// The tails that were truncated at one offset. They share their id and evidence.
+    fn tails_at(&self, id: PartitionId, incarnation: u64, offset: u64) -> io::Result<Vec<Loss>> {
+        let (mut evidence, mut causes) = (format!("incarnation {incarnation}"), Vec::new());
+        for path in self.copies_of_tail(id, offset).map_err(io::Error::other)? {
+            let file = fs::metadata(&path)?;
+            evidence +=
+                &format!(", {} bytes at {}.{}", file.len(), file.mtime(), file.mtime_nsec());
+            causes.extend(self.cause(id, offset, &path)?);
+        }
+        let loss = |cause: &String| Loss::from_offset(LossId::Tail(id, offset), offset, cause);
+        Ok(causes.iter().map(|cause| Loss { evidence: evidence.clone(), ..loss(cause) }).collect())
+    }
+
+    /// `None` if the messages of the copy are back in the log, or would have been deleted by now.
+    fn cause(&self, id: PartitionId, offset: u64, path: &Path) -> io::Result<Option<String>> {
+        let last = last_header(path, id, offset)?;
         let end = last.and_then(|last| last.end_offset()).unwrap_or(offset.saturating_add(1));
         let bounds = self.call(|| self.client.log(id).bounds()).and_then(Result::ok);
         if bounds.is_some_and(|it| it.start >= end) || last.is_some_and(|it| self.holds(id, &it)) {
             return Ok(None);
         }
-        let cause = format!(
+        Ok(Some(format!(
             "recovery truncated {} or more messages at damage that no crash explains; a copy is in {}",
             end - offset,
             path.display()
-        );
-        let evidence = format!(
-            "incarnation {incarnation}, {} bytes at {}.{}",
-            file.len(),
-            file.mtime(),
-            file.mtime_nsec()
-        );
-        Ok(Some(Loss { evidence, ..Loss::from_offset(LossId::Tail(id, offset), offset, &cause) }))
+        )))
     }
 
     /// True if the log has this batch, for example from the journal. A later one has a later timestamp.
@@ -79,17 +83,27 @@ impl Survey<'_> {
         first.flatten() == Some((batch.base_offset, batch.base_timestamp))
     }
 
-    fn copy_of_tail(&self, id: PartitionId, offset: u64) -> PathBuf {
-        self.dir.partition(id).join(QUARANTINE_DIR).join(format!("{offset:020}.altered"))
+    /// The numbered copies of earlier truncations at `offset`, then the copy of the last one.
+    fn copies_of_tail(&self, id: PartitionId, offset: u64) -> Result<Vec<PathBuf>, IoError> {
+        let dir = self.dir.partition(id).join(QUARANTINE_DIR);
+        let earlier = format!("{}.altered.", segment_file_name(offset));
+        let is_earlier =
+            |it: &&fs::DirEntry| it.file_name().to_string_lossy().starts_with(&earlier);
+        let mut copies =
+            Vec::from_iter(list(&dir)?.iter().filter(is_earlier).map(fs::DirEntry::path));
+        copies.sort();
+        copies.push(dir.join(altered_file_name(offset)));
+        Ok(copies)
     }
 
-    /// Keeps the copy under a numbered name, so that another truncation at this offset is a new loss.
+    /// Keeps the copies under numbered names, so that another truncation at this offset is a new loss.
     pub(super) fn accept_tail(&self, id: PartitionId, offset: u64) -> Result<(), IoError> {
-        let from = self.copy_of_tail(id, offset);
-        let name =
-            |n: u64| from.with_file_name(format!("{}.accepted.{n}", segment_file_name(offset)));
-        let to = (0..).map(name).find(|path| !path.exists()).expect("a number is free");
-        durable::rename(&from, &to)
+        self.copies_of_tail(id, offset)?.iter().try_for_each(|from| {
+            let name =
+                |n: u64| from.with_file_name(format!("{}.accepted.{n}", segment_file_name(offset)));
+            let to = (0..).map(name).find(|path| !path.exists()).expect("a number is free");
+            durable::rename(from, &to)
+        })
     }
 }
 

@@ -101,7 +101,7 @@ impl<P: Platform> Repairer<P> {
         let Search { mut wanted, mut losses, damaged, .. } = search;
         self.check_manifest(&mut losses).await;
         for loss in losses.iter().filter(|loss| loss.is_uncertain) {
-            wanted.retain(|offsets| !offsets.contains(&loss.offsets.start));
+            wanted.retain(|it| it.end <= loss.offsets.start || loss.offsets.end <= it.start);
         }
         let gaps = Vec::from_iter(losses.iter().flat_map(|it| clip(&wanted, it.offsets.clone())));
         if accepts && !gaps.is_empty() {

@@ -2,13 +2,17 @@
 
 use std::fs;
 use std::ops::Range;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use corelog::error::AcceptError;
-use corelog::repair::{Decision, Loss, LossState, accept_losses, find_losses, survey_losses};
+use corelog::repair::{
+    Decision, Loss, LossId, LossState, RepairSource, SourceError, accept_losses, find_losses,
+    survey_losses,
+};
 use corelog::tier::Tier;
 use corelog::tier::store::{ObjectStore, Request, Upload, Version};
 use corelog::{Bytes, Client, Engine, PartitionId};
@@ -85,8 +89,7 @@ fn decisions(losses: Vec<Loss>) -> Vec<Decision> {
 #[test]
 fn the_losses_of_a_partition_share_their_reads() {
     let place = evicted(1, 16);
-    let keys = place.objects(place.incarnations()[0]);
-    let key = keys.iter().find(|key| key.ends_with(".log")).unwrap();
+    let key = &log_key(&place);
     let mut bytes = block_on(place.store.get(key)).unwrap().0.to_vec();
     (0..8).for_each(|nth| bytes[(nth << 19) + 100_000] ^= 1);
     block_on(place.store.put(key, bytes.into())).unwrap();
@@ -97,6 +100,44 @@ fn the_losses_of_a_partition_share_their_reads() {
     assert!(outcomes.len() == 8 && outcomes.iter().all(Result::is_ok), "{outcomes:?}");
     assert!(reads.load(Relaxed) <= listing, "{reads:?} reads, and {listing} to list");
     assert_eq!(find_losses(&client, true).unwrap(), []);
+}
+
+/// The key of the one log in the bucket.
+fn log_key(place: &Place) -> String {
+    place.objects(place.incarnations()[0]).into_iter().find(|key| key.ends_with(".log")).unwrap()
+}
+
+#[test]
+fn a_loss_is_not_accepted_after_its_file_was_put_back() {
+    let place = evicted(1, 4);
+    let (key, file) = (log_key(&place), format!("{:020}.log", 0));
+    let sound = block_on(place.store.get(&key)).unwrap().0;
+    block_on(place.store.put(&key, sound.slice(..sound.len() / 2))).unwrap();
+    let (_engine, client) = place.open("data");
+    let chosen = decisions(find_losses(&client, true).unwrap());
+    fs::write(place.path("data/streams/0/topics/0/partitions/0").join(file), sound).unwrap();
+    let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
+    assert!(matches!(outcomes[..], [Err(AcceptError::NotLost)]), "{outcomes:?}");
+    assert_eq!(survey_losses(&client, false, None).unwrap()[0].state, LossState::Returned);
+}
+
+#[test]
+fn no_part_of_an_uncertain_loss_is_accepted() {
+    struct Down;
+    impl RepairSource for Down {
+        fn read(&self, _: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+            Box::pin(std::future::ready(Err(SourceError::Unavailable("down".to_owned()))))
+        }
+    }
+    let place = evicted(1, 4);
+    block_on(place.store.delete(&log_key(&place))).unwrap();
+    let (_engine, client) = place.open("data");
+    client.log(P).set_repair_source(Some(Arc::new(Down))).wait().unwrap();
+    let chosen = [0..4, 2..3].map(|at| Decision { id: LossId::Messages(P, at), evidence: None });
+    let outcomes = accept_losses(&client, &chosen, None, |_| Ok(())).unwrap();
+    assert!(outcomes.iter().all(|it| matches!(it, Err(AcceptError::Uncertain))), "{outcomes:?}");
+    let ids = Vec::from_iter(find_losses(&client, true).unwrap().into_iter().map(|it| it.id));
+    assert_eq!(ids, [LossId::Messages(P, 0..4)]);
 }
 
 #[test]
