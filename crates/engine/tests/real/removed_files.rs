@@ -8,7 +8,7 @@ use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 
 use crate::support::{
     P, Sent, assert_same, batch, builder, create_topic, fresh_dir, names, partition_dir, poll_all,
-    reopened, small, small_segments,
+    reopened, small, small_segments, with_topic,
 };
 
 fn append(client: &Client, id: PartitionId, tag: u64) -> Sent {
@@ -133,4 +133,22 @@ fn a_partition_beyond_repair_is_told_deleted_and_made_again() {
         assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
         engine.close_blocking().expect("nothing is wrong");
     }
+}
+
+/// Without their manifest, batches count as another server's, whose timestamps may go back.
+#[test]
+fn a_lookup_by_time_reports_the_first_of_two_emptied_segments() {
+    let dir = fresh_dir("emptied_segments");
+    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let sent = Vec::from_iter((0..60).map(|tag| append(&client, P, tag)));
+    engine.close_blocking().unwrap();
+    let files = partition_dir(&dir, P);
+    fs::remove_file(files.join("manifest")).unwrap();
+    names(&files, ".log")[..2].iter().for_each(|log| fs::write(files.join(log), []).unwrap());
+    let engine = builder(&dir, 1).open().unwrap();
+    let poll = Poll::timestamp(sent[0].appended.base_timestamp);
+    let error = engine.client().poll_blocking(P, poll).map(drop).unwrap_err();
+    let is_first =
+        matches!(error, PollError::Storage(storage::PollError::Corrupt { segment: 0, .. }));
+    assert!(is_first, "{error}");
 }

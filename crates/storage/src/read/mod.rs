@@ -295,14 +295,9 @@ async fn first_local<P: Platform>(
     };
     let ours = start.max(view.foreign.end());
     let found = first_of_ours(view, time, ours, end).await?;
-    // What cannot be read just before it, or before nothing, may hide the one that is asked for.
-    match torn {
-        Some((segment, times)) if found <= ours || found >= end => {
-            let hidden = time::first_in(view, segment, &times, time).await?;
-            Ok(hidden.unwrap_or(found).max(start))
-        }
-        _ => unhidden(found),
-    }
+    // Damage just before that batch, or at the end of the log, may hide an earlier match.
+    let torn = if found <= ours || found >= end { &torn[..] } else { &[] };
+    unhidden(time::first_in(view, torn, time).await?.map_or(found, |hidden| hidden.max(start)))
 }
 
 /// Offset of the first of our batches at or after `time`; `end` where there is none.

@@ -21,8 +21,8 @@ use crate::error::PollError;
 pub(super) enum Foreign {
     /// The first one at or after the time has this offset.
     Found(u64),
-    /// None is, as far as they can be read: to the end, but for the last of this segment.
-    None(Option<(u64, Rc<Times>)>),
+    /// No readable one is. These segments have damage after the last readable one.
+    None(Vec<(u64, Rc<Times>)>),
 }
 
 /// The first batch at or after `time` among those that another server has stamped.
@@ -33,37 +33,41 @@ pub(super) async fn first_foreign<P: Platform>(
 ) -> Result<Foreign, PollError> {
     let end = view.foreign.end();
     if start >= end {
-        return Ok(Foreign::None(None));
+        return Ok(Foreign::None(Vec::new()));
     }
     let segments: Vec<u64> =
         view.segments.borrow().all().take_while(|segment| *segment < end).collect();
-    let mut torn: Option<(u64, Rc<Times>)> = None;
+    let mut torn = Vec::new();
     for segment in segments {
         let times = foreign::times(view, segment).await?;
-        if times.reach(time) {
-            let mut found = first_in(view, segment, &times, time).await?;
-            if let (Some((before, times)), true) = (&torn, found == Some(segment)) {
-                found = first_in(view, *before, times, time).await?.or(found);
-            }
-            if let Some(offset) = found {
-                return retained(view, offset, start).map(Foreign::Found);
-            }
+        let this = [(segment, Rc::clone(&times))];
+        if times.reach(time)
+            && let Some(found) = first_in(view, &this, time).await?
+        {
+            let hidden = if found == segment { first_in(view, &torn, time).await? } else { None };
+            return retained(view, hidden.unwrap_or(found), start).map(Foreign::Found);
         }
-        torn = times.is_torn().then_some((segment, times));
+        // Damage continues through a segment that has no readable batch.
+        torn.retain(|_| !times.reach(0));
+        torn.extend(this.into_iter().filter(|_| times.is_torn()));
     }
     Ok(Foreign::None(torn))
 }
 
-/// Offset of the first batch of `segment` at or after `time`, of which these are the `times`.
+/// The offset of the first batch of `segments` at or after `time`.
 pub(super) async fn first_in<P: Platform>(
     view: &Rc<LogView<P>>,
-    segment: u64,
-    times: &Times,
+    segments: &[(u64, Rc<Times>)],
     time: u64,
 ) -> Result<Option<u64>, PollError> {
-    let source = Source::open(view, segment).await?;
-    let from = times.start(time).unwrap_or(source.origin());
-    first_from(source, from, time).await
+    for (segment, times) in segments {
+        let source = Source::open(view, *segment).await?;
+        let from = times.start(time).unwrap_or(source.origin());
+        if let Some(offset) = first_from(source, from, time).await? {
+            return Ok(Some(offset));
+        }
+    }
+    Ok(None)
 }
 
 /// Offset of the first batch at or after `time` among ours in the segment files, as far as they are
