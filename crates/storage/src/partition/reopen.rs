@@ -75,7 +75,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         new.view.visible_start.set(inner.view.visible_start.get());
         new.files.pin.replace(inner.files.pin.borrow().clone());
         if let Some(repairer) = inner.repairer.get() {
-            partition.set_repair_source(repairer.source());
+            partition.set_repair_source(repairer.source.borrow().clone());
         }
         Ok((partition, report))
     }

@@ -31,10 +31,7 @@ pub(super) async fn first_foreign<P: Platform>(
     time: u64,
     start: u64,
 ) -> Result<Foreign, PollError> {
-    let end = view.foreign.end();
-    if start >= end {
-        return Ok(Foreign::None(Vec::new()));
-    }
+    let end = if start < view.foreign.end() { view.foreign.end() } else { 0 };
     let segments: Vec<u64> =
         view.segments.borrow().all().take_while(|segment| *segment < end).collect();
     let mut torn = Vec::new();

@@ -40,7 +40,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(600);
 pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
     state: RefCell<State>,
-    source: RefCell<Option<Arc<dyn RepairSource>>>,
+    pub(super) source: RefCell<Option<Arc<dyn RepairSource>>>,
     /// The running checks of recorded segments. A close waits for their files.
     checks: Tasks,
     /// The tasks that update the records of damage.
@@ -59,10 +59,6 @@ impl<P: Platform> Repairer<P> {
         Rc::new(Repairer { log, state, source, checks, records, wanted, attempted, holds })
     }
 
-    pub(super) fn source(&self) -> Option<Arc<dyn RepairSource>> {
-        self.source.borrow().clone()
-    }
-
     pub(super) fn set_source(self: &Rc<Self>, source: Option<Arc<dyn RepairSource>>) {
         self.source.replace(source);
         self.start();
@@ -72,7 +68,8 @@ impl<P: Platform> Repairer<P> {
     /// The embedder's source, or else the other replicas.
     fn peers(&self) -> Option<Arc<dyn RepairSource>> {
         let incarnation = self.log.place.incarnation;
-        self.source().or_else(|| Some(self.log.shared.coordinator()?.repair_source(incarnation)))
+        let replicas = || Some(self.log.shared.coordinator()?.repair_source(incarnation));
+        self.source.borrow().clone().or_else(replicas)
     }
 
     fn sources(&self) -> impl Iterator<Item = Source> + use<P> {

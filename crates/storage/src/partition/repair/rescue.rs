@@ -6,7 +6,7 @@ use std::time::Duration;
 use corelog_io::{Clock, IoError, IoOp, Platform};
 
 use super::Repairer;
-use super::source::{Gap, TIMEOUT, local_batch};
+use super::source::{Gap, PAUSE, TIMEOUT, local_batch};
 use crate::condition::Operation;
 use crate::error::PollError;
 use crate::read::{self, PollQuery, Polled, Reader};
@@ -38,25 +38,23 @@ impl<P: Platform> Repairer<P> {
         if !has_source || offsets.is_empty() {
             return Ok(None);
         }
-        let rescue = async {
+        let (log, clock) = (&*self.log, self.log.shared.platform().clock());
+        let attempt = async || {
             if wanted.is_none() {
                 if self.published(offsets.end).is_none() {
-                    self.await_attempt(self.log.segment_of(offset)?, Duration::ZERO).await;
+                    self.await_attempt(log.segment_of(offset)?, Duration::ZERO).await;
                 }
                 return None;
             }
             // A replicator's read may be what another rescue is waiting for.
-            let _turn =
-                self.log.shared.rescue_turns(usize::from(poll.1 != Reader::Replicator)).await;
-            let mut gap = Gap::new(self, offsets);
+            let _turn = log.shared.rescue_turns(usize::from(poll.1 != Reader::Replicator)).await;
+            let mut gap = Gap::new(self, offsets.clone());
             if poll.1 == Reader::Replicator {
                 // Two copies that are each other's source would pass the read back and forth.
                 gap.restrict(true);
             }
             match (gap.fetch(offset).await, error) {
-                (Ok(batches), _) => {
-                    Some(read::poll_fetched(&self.log, &batches, poll, (offset, end)))
-                }
+                (Ok(batches), _) => Some(read::poll_fetched(log, &batches, poll, (offset, end))),
                 // Unlike the missing file, this failure can pass.
                 (Err(SourceError::Unavailable(why)), PollError::Io(file)) if !is_accepted => {
                     Some(Err(IoError::other(IoOp::Fetch, &file.path, why).into()))
@@ -64,17 +62,25 @@ impl<P: Platform> Repairer<P> {
                 (Err(_), _) => None,
             }
         };
-        let deadline = self.log.shared.platform().clock().sleep(2 * TIMEOUT);
-        let closing = self.log.status.refused(Operation::LongRead);
+        let rescue = async {
+            loop {
+                let polled = attempt().await;
+                let may_be_listed =
+                    offset < log.segments.borrow().active() && self.published(offset + 1).is_none();
+                let confirmed = match polled {
+                    Some(polled) => return polled.map(Some),
+                    None if may_be_listed => log.confirm_loss(),
+                    None => log.check(Operation::ConfirmLoss),
+                };
+                // The bucket's manifest may still reveal a copy.
+                let Err(PollError::Fetching) = confirmed else { return confirmed.map(|()| None) };
+                clock.sleep(PAUSE).await;
+            }
+        };
+        let rescue = before(clock.sleep(2 * TIMEOUT), rescue);
+        let rescued = before(log.status.refused(Operation::LongRead), rescue).await;
         // After a timeout not all sources were tried, so the damage must not be skipped.
-        let rescued = before(closing, before(deadline, rescue)).await.ok_or(PollError::Closed)?;
-        let is_sealed = offset < self.log.segments.borrow().active();
-        match rescued.ok_or(PollError::Fetching)? {
-            Some(polled) => return polled.map(Some),
-            None if is_sealed && self.published(offset + 1).is_none() => self.log.confirm_loss()?,
-            None => self.log.check(Operation::ConfirmLoss)?,
-        }
-        Ok(None)
+        rescued.ok_or(PollError::Closed)?.ok_or(PollError::Fetching)?
     }
 
     /// Waits until the damage that a poll is about to return would outlive a crash.

@@ -21,7 +21,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_BYTES: usize = 1 << 20;
 /// The search for the end of a loss tries about this many evenly spaced offsets.
 const SAMPLES: u64 = 16;
-const PAUSE: Duration = Duration::from_millis(5);
+pub(super) const PAUSE: Duration = Duration::from_millis(5);
 
 /// At least one verified batch, without gaps.
 pub(crate) type Batches = Vec<(BatchHeader, Bytes)>;

@@ -294,6 +294,27 @@ fn a_poisoned_partition_does_not_let_a_poll_wait_for_the_buckets_manifest() {
 }
 
 #[test]
+fn a_lookup_by_time_waits_for_the_bucket_although_the_repair_has_failed() {
+    let world = World::new();
+    world.sim.run(async {
+        world.prepare().await;
+        let node = world.open().await;
+        let before = poll(&node.log, From::Offset(20), 1, 1).await.unwrap();
+        let time = From::Timestamp(before.batches()[0].header().base_timestamp + 1);
+        world.run(&node.log, Operation::ConfirmLoss).await.unwrap();
+        // Polls have the file open, but the first round cannot measure it.
+        world.sim.disk().inject(Fault::fail(errno::EIO).of(IoOp::Open).on("20.log").for_ever());
+        world.claim(&node).await.unwrap();
+        world.sleep(2).await;
+        assert_eq!(node.log.condition(), Condition::Reconciling);
+        let mut lookup = pin!(poll(&node.log, time, 1, 1));
+        assert!(world.at_once(lookup.as_mut()).await.is_none(), "it waits");
+        world.sim.disk().lift_all();
+        assert!(matches!(lookup.await, Err(PollError::Corrupt { .. })));
+    });
+}
+
+#[test]
 fn a_close_ends_the_searches_that_wait_for_a_silent_store() {
     let world = World::new();
     world.sim.run(async {
