@@ -112,13 +112,16 @@ impl Desk {
         self.set_claim(Claim { owner, is_fenced: true, ..claim })
     }
 
-    /// Adds or drops tombstones for the bucket.
-    pub(crate) fn set_ended(
-        &self,
-        incarnations: &[u64],
-        is_ended: bool,
-    ) -> Result<(), CatalogError> {
-        self.record(incarnations.iter().map(|ended| Row::Ended(*ended, is_ended)).collect())
+    /// Applies a decision to discard in one transaction: the `unknown` incarnations get tombstones, and
+    /// `claim` records that this catalog is no longer behind the bucket's.
+    pub(crate) fn discard(&self, unknown: &[u64], claim: Claim) -> Result<(), CatalogError> {
+        let tombstones = unknown.iter().map(|ended| Row::Ended(*ended, true));
+        self.record(tombstones.chain([Row::Claim(claim)]).collect())
+    }
+
+    /// Drops the tombstones of incarnations whose objects are deleted.
+    pub(crate) fn drop_tombstones(&self, incarnations: &[u64]) -> Result<(), CatalogError> {
+        self.record(incarnations.iter().map(|ended| Row::Ended(*ended, false)).collect())
     }
 
     /// How long each of `ended` has been in its grace period. It starts now for those without one.

@@ -1,16 +1,17 @@
 //! Procedures outlast failures of the store, and grace periods outlast restarts.
 
 use std::collections::HashMap;
+use std::fs;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use corelog::error::BackupError;
-use corelog::tier::{OnDivergence, restore, take_over};
+use corelog::tier::{CatalogConflict, OnDivergence, restore, take_over};
 use corelog_tier::{StoreError, StoreErrorKind};
 
 use super::gated::{gated, losing_responses};
-use super::{backed_up, offline, online};
-use crate::support::{P, check, status, until_current, with_client};
+use super::{add_topic, backed_up, offline, online};
+use crate::support::{P, check, status, until_current, until_status, with_client};
 
 #[test]
 fn every_request_of_a_procedure_is_repeated() {
@@ -58,4 +59,32 @@ fn the_grace_period_of_a_deleted_topic_passes_while_the_engine_is_stopped() {
     std::thread::sleep(GRACE);
     assert_eq!(run(1000 * GRACE, ["c", "d"]), (1, 3));
     assert_eq!(run(GRACE, ["e", "f"]), (0, 1));
+}
+
+#[test]
+fn a_discard_outlasts_a_stop_before_its_catalog_is_published() {
+    let place = backed_up();
+    let older = fs::read(place.path("old/catalog.redb")).unwrap();
+    online(&place, "old", |client| {
+        add_topic(client, "newer");
+        until_current(client);
+    });
+    fs::write(place.path("old/catalog.redb"), older).unwrap();
+    fs::remove_dir_all(place.path("old/streams/0/topics/1")).unwrap();
+    let read_only = gated(&place, |_, writes| match writes {
+        true => Err(StoreError::new(StoreErrorKind::Unavailable, "503")),
+        false => Ok(Duration::ZERO),
+    });
+    let (engine, client) = with_client(place.builder("old").tier(read_only));
+    until_status(&client, "outdated", |it| it.is_outdated);
+    CatalogConflict::reported(&place.path("old")).unwrap().discard().unwrap();
+    until_status(&client, "discarded", |it| !it.is_outdated);
+    engine.close_blocking().unwrap();
+    assert!(!place.path("old/tier-discard").exists());
+    online(&place, "old", |client| {
+        let compared = until_status(client, "compared", |it| it.is_current || it.is_outdated);
+        assert!(compared.is_current, "{compared:?}");
+        check(client, P, 0..6, 1);
+    });
+    assert_eq!(place.incarnations().len(), 1);
 }

@@ -13,7 +13,7 @@ use corelog_storage::{Bucket, TierError};
 use super::discard::{self, CatalogConflict};
 use super::files::{AtStartup, Signature};
 use super::{LOOK_EVERY, State, saved};
-use crate::catalog::{TierView, now_us};
+use crate::catalog::{Claim, TierView, now_us};
 use crate::lifecycle::tier::new_dir;
 use crate::lifecycle::tier::owner_file::{self, UNCONFIRMED};
 
@@ -163,12 +163,15 @@ impl<'a> Publisher<'a> {
             }
             let partitions = unknown.len();
             view.catalog.ended.extend(&unknown);
-            state.in_catalog(move |desk| desk.set_ended(&unknown, true))?;
+            let owner = self.bucket.owner().id;
+            let held = view.claim.filter(|it| it.owner == owner).unwrap_or_default();
+            let claim = Claim { owner, sequence: held.sequence.max(stored.sequence), ..held };
+            state.in_catalog(move |desk| desk.discard(&unknown, claim))?;
             state.events.tier_discarded(partitions);
         }
         self.unverified = None;
         state.status().is_outdated = false;
-        // The decision ends here, even if the store then refuses the catalog.
+        // The local catalog has the whole effect of the decision, even if it is not published in this run.
         Ok(discard::clear(&state.dir)?)
     }
 
@@ -218,7 +221,7 @@ impl<'a> Publisher<'a> {
         for ended in &due {
             self.ended.remove(ended);
         }
-        state.in_catalog(move |desk| desk.set_ended(&due, false))?;
+        state.in_catalog(move |desk| desk.drop_tombstones(&due))?;
         if self.ended.is_empty() {
             state.invalidate();
         }
