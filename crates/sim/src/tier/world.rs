@@ -1,7 +1,7 @@
 //! The state of a tier run that survives crashes.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) struct World {
     pub(super) tier: TierConfig,
     pub(super) is_journaled: bool,
     pub(super) backlog: Cell<Backlog>,
-    pub(super) history: RefCell<History>,
+    pub(super) history: Rc<RefCell<History>>,
     pub(super) probes: RefCell<Probes>,
     /// A restore has begun, so the last node may be fenced.
     pub(super) is_restoring: Cell<bool>,
@@ -91,14 +91,25 @@ impl World {
         let damage = Rc::<RefCell<Damage>>::default();
         let published = Rc::<RefCell<RemoteManifest>>::default();
         let watched = (Rc::clone(&damage), Rc::clone(&published), Rc::clone(&broken));
+        let history = Rc::new(RefCell::new(History::new(events)));
+        let (noted, clock, mut keys) = (Rc::clone(&history), sim.clock().clone(), BTreeSet::new());
         store.watch(move |objects| {
+            let note =
+                |event: &str| noted.borrow_mut().note(clock.elapsed().as_micros() as u64, event);
+            let earlier = std::mem::replace(&mut keys, objects.keys().cloned().collect());
+            keys.difference(&earlier).for_each(|key| note(&format!("    object {key} is new")));
+            earlier.difference(&keys).for_each(|key| note(&format!("    object {key} is gone")));
             let (damage, mut before) = (watched.0.borrow(), watched.1.borrow_mut());
             let bytes = objects.get(&manifest_key(INCARNATION));
             let now = match bytes.filter(|_| damage.remote_manifest != Some(bytes.cloned())) {
                 Some(bytes) => RemoteManifest::decode(bytes, INCARNATION).expect("it is intact"),
                 None => before.clone(),
             };
+            if now != *before {
+                note(&format!("    published {}..{}", now.start, now.end()));
+            }
             if let Err(why) = check(&before, &now, objects, &damage) {
+                note(&why);
                 Option::get_or_insert(&mut watched.2.borrow_mut(), why);
             }
             *before = now;
@@ -106,7 +117,7 @@ impl World {
         World {
             is_journaled: rng.chance(1, 2),
             backlog: Cell::default(),
-            history: RefCell::new(History::new(events)),
+            history,
             probes: RefCell::new(Probes::of(Scenario::Tier)),
             is_restoring: Cell::new(false),
             owner: RefCell::new(Rc::new(Ledger::first())),
