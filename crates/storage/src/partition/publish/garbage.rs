@@ -35,13 +35,12 @@ impl<P: Platform> Round<'_, P> {
         let gaps = log.gaps.repaired();
         for gap in gaps.iter().filter(|gap| gap.end > known.start) {
             if listing.gaps().all(|(_, stored)| stored != *gap) {
-                tier.store
-                    .put(&format!("{incarnation}/{}", gap_file_name(gap)), Bytes::new())
-                    .await?;
+                let key = format!("{incarnation}/{}", gap_file_name(gap));
+                tier.store.put(&key, Bytes::new()).await?;
             }
         }
-        let is_inherited =
-            self.state.stored.as_ref().is_none_or(|stored| stored.inherited.is_some());
+        let stored = self.state.stored.as_ref();
+        let is_inherited = stored.is_none_or(|stored| stored.inherited.is_some());
         for (key, gap) in listing.gaps().filter(|(_, gap)| gap.end > known.start && !is_inherited) {
             // The first comparison adopted all of them, so this one was withdrawn.
             if !log.gaps.covers(&gap) {
@@ -62,7 +61,6 @@ impl<P: Platform> Round<'_, P> {
             self.state.has_strays |= !is_garbage;
             garbage.extend(is_garbage.then(|| key.to_owned()));
         }
-        let stored = self.state.stored.as_ref();
         if is_inherited {
             garbage.clear();
         }
@@ -122,11 +120,14 @@ impl<P: Platform> Round<'_, P> {
         for _ in 0..ROUND_DELETES / DELETES_AT_ONCE {
             self.may_write()?;
             let kept = self.state.garbage.keys.len().saturating_sub(DELETES_AT_ONCE);
-            let deleted =
-                join_all(self.state.garbage.keys[kept..].iter().map(|key| tier.store.delete(key)))
-                    .await;
-            tier.count(|stats| stats.deleted_objects += deleted.iter().flatten().count() as u64);
-            deleted.into_iter().collect::<Result<(), _>>()?;
+            // A log is deleted before its index, or an outdated manifest could adopt what is left. That
+            // holds across chunks too: they are taken from the end, and an index sorts before its log.
+            let keys = self.state.garbage.keys[kept..].iter();
+            for keys in <[Vec<&String>; 2]>::from(keys.partition(|key| key.ends_with(".log"))) {
+                let done = join_all(keys.into_iter().map(|key| tier.store.delete(key))).await;
+                tier.count(|stats| stats.deleted_objects += done.iter().flatten().count() as u64);
+                done.into_iter().collect::<Result<(), _>>()?;
+            }
             self.state.garbage.keys.truncate(kept);
         }
         // The next sweep replaces or removes the record.

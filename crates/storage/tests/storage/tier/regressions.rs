@@ -105,6 +105,35 @@ fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
     }
 }
 
+#[test]
+fn a_half_deleted_upload_is_not_published_again_from_an_outdated_manifest() {
+    for undeletable in [".log", ".index"] {
+        let (world, model) = evicted();
+        let mut outdated = world.manifest();
+        outdated.segments[1].attempt -= 1;
+        for kind in [FileKind::Log, FileKind::Index] {
+            let bytes = world.object(&world.key(1, kind));
+            world.store.with(|all| all.insert(outdated.segments[1].key(3, kind), bytes.into()));
+        }
+        world.store.set_rule(move |op, key| {
+            let fails = op == StoreOp::Delete && key.ends_with(undeletable);
+            fails.then_some(StoreFault::Fail(Duration::ZERO))
+        });
+        let run = async || {
+            let node = world.start().await;
+            world.sleep(20).await;
+            node.check(&model).await;
+            node.log.close().await.unwrap();
+            node.stats()
+        };
+        assert!(world.sim.run(run()).errors > 0);
+        store_manifest(&world, &outdated);
+        world.sim.disk().delete(local_copy()).unwrap();
+        world.bring_up();
+        assert_eq!((world.sim.run(run()).repaired_objects, world.objects()), (0, 6));
+    }
+}
+
 /// Such a trim leaves no files that show the next start that it was interrupted.
 #[test]
 fn an_interrupted_trim_of_evicted_segments_is_durable_once_it_is_visible() {
