@@ -70,6 +70,11 @@ pub fn altered_file_name(offset: u64) -> String {
     format!("{offset:0DIGITS$}{ALTERED}")
 }
 
+/// The copies of earlier altered tails at `offset` have this name, followed by a dot and a number.
+pub fn earlier_altered_stem(offset: u64) -> String {
+    segment_file_name(offset) + ALTERED
+}
+
 /// What a file of a partition holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileKind {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use corelog_format::{QUARANTINE_DIR, altered_file_name};
+use corelog_format::{QUARANTINE_DIR, altered_file_name, earlier_altered_stem};
 use corelog_io::{Disk, File, IoError, Platform, found};
 
 use super::{Content, DirReader, PartitionDir, read_range};
@@ -53,7 +53,7 @@ impl<P: Platform> PartitionDir<P> {
             // An interrupted recovery has stored this copy durably, and then truncated the tail.
             let Some((file, at)) = &tail else { return Ok(self.path(&name)) };
             if !is_copy(copy, file, at).await? {
-                let (_, numbered) = self.copies(&format!("{offset:020}.log.altered")).await?;
+                let (_, numbered) = self.copies(&earlier_altered_stem(offset)).await?;
                 self.rename(&name, &numbered).await?;
             }
         }

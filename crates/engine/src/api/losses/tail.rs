@@ -9,8 +9,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use corelog_format::{
-    BATCH_HEADER_LEN, BatchHeader, QUARANTINE_DIR, altered_file_name, next_any_header,
-    segment_file_name,
+    BATCH_HEADER_LEN, BatchHeader, QUARANTINE_DIR, altered_file_name, earlier_altered_stem,
+    next_any_header, segment_file_name,
 };
 use corelog_io::IoError;
 use corelog_shard::{PartitionId, PollError};
@@ -86,7 +86,7 @@ impl Survey<'_> {
     /// The numbered copies of earlier truncations at `offset`, then the copy of the last one.
     fn copies_of_tail(&self, id: PartitionId, offset: u64) -> Result<Vec<PathBuf>, IoError> {
         let dir = self.dir.partition(id).join(QUARANTINE_DIR);
-        let earlier = format!("{}.altered.", segment_file_name(offset));
+        let earlier = earlier_altered_stem(offset) + ".";
         let is_earlier =
             |it: &&fs::DirEntry| it.file_name().to_string_lossy().starts_with(&earlier);
         let mut copies =
