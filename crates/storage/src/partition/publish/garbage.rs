@@ -9,8 +9,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use corelog_format::gap_file_name;
-use corelog_format::tier::{Garbage, garbage_key};
+use corelog_format::tier::{Garbage, RemoteSegment, garbage_key};
+use corelog_format::{FileKind, gap_file_name};
 use corelog_io::Platform;
 use corelog_io::store::found;
 use corelog_io::task::join_all;
@@ -123,7 +123,8 @@ impl<P: Platform> Round<'_, P> {
             // A log is deleted before its index, or an outdated manifest could adopt what is left. That
             // holds across chunks too: they are taken from the end, and an index sorts before its log.
             let keys = self.state.garbage.keys[kept..].iter();
-            for keys in <[Vec<&String>; 2]>::from(keys.partition(|key| key.ends_with(".log"))) {
+            let is_log = |key: &str| matches!(RemoteSegment::of_key(key), Some((_, FileKind::Log)));
+            for keys in <[Vec<&String>; 2]>::from(keys.partition(|key| is_log(key))) {
                 let done = join_all(keys.into_iter().map(|key| tier.store.delete(key))).await;
                 tier.count(|stats| stats.deleted_objects += done.iter().flatten().count() as u64);
                 done.into_iter().collect::<Result<(), _>>()?;
