@@ -87,7 +87,7 @@ pub(super) struct Times {
     step: u64,
     /// Some of the batches cannot be read.
     holes: bool,
-    /// Nothing behind the last of them can be read.
+    /// Damage follows the last readable batch.
     torn: bool,
     /// The device did not give back some bytes: another walk may read them.
     unread: bool,
@@ -106,12 +106,14 @@ impl Times {
         Times { step, ..Times::default() }
     }
 
-    /// A batch begins here, or what is left of one.
+    /// Records where a batch or a damaged range begins.
     fn place(&mut self, position: u64, offset: u64) {
         let rise = Rise { before: self.highest, position, offset };
         let step = self.step;
         match self.rises.last_mut() {
-            // Of the places with the same time before them the last one is of most use.
+            // Damage may hide a match, so a lookup of the next batch starts where the damage does.
+            _ if self.torn => {}
+            // Of the positions with the same highest time before them, the last saves most reading.
             Some(last) if last.before == rise.before => *last = rise,
             Some(last) if last.position / step == position / step => {}
             _ => self.rises.push(rise),
@@ -125,6 +127,7 @@ impl Times {
     /// The next batch has this time.
     fn add(&mut self, time: u64) {
         self.highest = self.highest.max(Some(time));
+        self.torn = false;
     }
 
     /// True where one of the batches is at or after `time`.
@@ -189,52 +192,47 @@ pub(crate) async fn latest_foreign<P: Platform>(
     Ok(latest)
 }
 
-/// Walks the batches of `segment` below the end. Damage is stepped over.
+/// Scans the foreign batches of `segment`, and skips damage.
 async fn walk<P: Platform>(view: &Rc<LogView<P>>, segment: u64) -> Result<Times, PollError> {
     let after = view.segments.borrow().after(segment);
     let mut times = Times::new(view.config.index_step);
     let mut from = Some(Start { position: 0, offset: segment, hint: false });
-    let mut behind_damage = false;
-    while let Some(start) = from.take() {
+    let mut suspect = None;
+    while let Some(start) = from {
         let file = view.life.reader(segment, &view.log_path(segment)).await?;
         let source = Source::open(view, segment).await?;
         let expect = expect_at(view.place.partition_id, start.offset);
         let end = source.end;
         let file = Rc::new(view.shared.scheduled(IoClass::Poll, file));
         let mut walker = Walker::new(file, start.position, end, end, expect, READ_BYTES);
-        let mut next = start.offset;
-        loop {
+        let mut offset = start.offset;
+        let fault = loop {
             match walker.next().await {
                 Ok(Some(found)) if found.header.base_offset < view.foreign.end => {
-                    let header = found.header;
-                    // Damage just before a batch may hide the one that is asked for: whoever looks
-                    // for this one begins there.
-                    if !std::mem::take(&mut behind_damage) {
-                        times.place(found.at, header.base_offset);
-                    }
-                    times.add(header.base_timestamp);
-                    next = header.end_offset().unwrap_or(u64::MAX);
-                    // A sealed file has no length of its own to stop at: its last batch ends it.
-                    if Some(next) == after {
-                        break;
+                    times.place(found.at, found.header.base_offset);
+                    times.add(found.header.base_timestamp);
+                    offset = found.header.end_offset().unwrap_or(u64::MAX);
+                    // A sealed file ends with its last batch, whatever its length.
+                    if Some(offset) == after {
+                        return Ok(times);
                     }
                 }
-                Ok(_) => break,
-                Err(ReadFault::Io(error)) if !error.is_unreadable() => {
-                    return Err(PollError::Io(error));
-                }
-                Err(fault) => {
-                    times.unread |= matches!(fault, ReadFault::Io(_));
-                    times.holes = true;
-                    let at = walker.position();
-                    times.place(at, next);
-                    let stopped = Start { position: at, offset: next, hint: false };
-                    from = damage::behind(&Cursor::new(source, stopped)).await?;
-                    (behind_damage, times.torn) = (true, from.is_none());
-                    break;
-                }
+                Ok(_) => return Ok(Times { torn: false, ..times }),
+                Err(fault) => break fault,
             }
-        }
+        };
+        let at = Start { position: walker.position(), offset, hint: false };
+        from = match fault {
+            ReadFault::Io(error) if !error.is_unreadable() => return Err(PollError::Io(error)),
+            // The result is cached, so a second read must confirm the damage.
+            ReadFault::Damage(_) if suspect.replace(offset) != Some(offset) => Some(at),
+            _ => {
+                times.place(at.position, offset);
+                times.unread |= matches!(fault, ReadFault::Io(_));
+                (times.holes, times.torn) = (true, true);
+                damage::behind(&Cursor::new(source, at)).await?
+            }
+        };
     }
     Ok(times)
 }

@@ -1,6 +1,7 @@
 //! Queries by time: any times that another server's files may hold, and the producers' times, which
 //! decide nothing.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::common::*;
@@ -224,6 +225,37 @@ fn damage_among_times_that_went_back_hides_no_other_batch() {
             assert!((hidden > 0) == hides && hidden < 20, "{hidden} {damaged}");
         });
     }
+}
+
+/// The offset that a lookup of `time` returns, if any, for each read that `fault` can affect.
+fn answers_under(fault: &Fault, times: &[u64], damage: Option<u64>, time: u64) -> BTreeSet<u64> {
+    let answer = |seed| {
+        let sim = Sim::new(seed);
+        planted(&sim, times, 2_000, times.len() - 1);
+        sim.run(async {
+            let log = open_cold(&sim).await;
+            if let Some(position) = damage {
+                sim.disk().flip_bit(log_file(0), position, 0).unwrap();
+            }
+            sim.disk().inject(fault.clone().on("00.log").from_nth(1 + seed % 8));
+            poll(&log, From::Timestamp(time), 1, 1).await.ok().map(|got| got.next - 1)
+        })
+    };
+    (0..80).filter_map(answer).collect()
+}
+
+#[test]
+fn a_bad_read_after_damage_does_not_hide_the_damage() {
+    for fault in [Fault::flip_read(), Fault::fail(errno::EIO).of(IoOp::Read).times(2)] {
+        let answers = answers_under(&fault, &[100, 200, 300, 400, 500], Some(9_000), 200);
+        assert_eq!(answers, BTreeSet::new(), "{fault:?}");
+    }
+}
+
+#[test]
+fn a_bad_read_does_not_hide_a_sound_batch() {
+    let answers = answers_under(&Fault::flip_read(), &[100, 500, 200, 600, 700], None, 400);
+    assert_eq!(answers, BTreeSet::from([3]));
 }
 
 /// What a producer writes as its own time is given back as it came, and decides neither lookups nor
