@@ -116,7 +116,7 @@ counts! {
     polled_bytes,
     /// Polls that failed.
     poll_errors,
-    /// Polls that met damage.
+    /// Polls that met damage, or a bad read that a second read corrected.
     corrupt_reads,
     /// Reads from the disk for polls.
     disk_reads,

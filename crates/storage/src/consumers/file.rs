@@ -8,8 +8,8 @@ use corelog_format::{
 };
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 
-use crate::dir::PartitionDir;
 use crate::dir::manifest::WRITE;
+use crate::dir::{PartitionDir, read_range};
 use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{FileOf, Shared};
 
@@ -121,9 +121,8 @@ pub(super) async fn read_own<D: Disk>(
     found(read_file(disk, &dir.join(CONSUMERS_FILE), max, is_retry).await)
 }
 
-/// The bytes of a file of at most `max` bytes; of a longer one nothing, which is no table. A part
-/// that the device does not give back counts as damaged, except on a retry: that follows an I/O error,
-/// which may pass, and must not reset the consumers of a running partition.
+/// Reads a file, or nothing if it exceeds `max` bytes. An unreadable part counts as damaged, except on a
+/// retry: an I/O error may be transient, and must not reset the consumers of a running partition.
 async fn read_file<D: Disk>(
     disk: &D,
     path: &Path,
@@ -135,9 +134,9 @@ async fn read_file<D: Disk>(
     let mut bytes = Vec::new();
     while len <= max && (bytes.len() as u64) < len {
         let (at, step) = (bytes.len() as u64, READ_BYTES.min(SLOT_LEN.max(bytes.len())));
-        match file.read_at(at, step).await {
-            Ok(read) if read.as_ref().is_empty() => break,
-            Ok(read) => bytes.extend_from_slice(read.as_ref()),
+        match read_range(&file, at..at + step as u64).await {
+            Ok(read) if read.is_empty() => break,
+            Ok(read) => bytes.extend(read),
             Err(error) if error.is_unreadable() && !is_retry => {
                 let gone = (step as u64).min(len - at) as usize;
                 bytes.resize(bytes.len() + gone, 0xFF);

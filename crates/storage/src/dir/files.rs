@@ -1,4 +1,4 @@
-//! Writes whole files, atomically.
+//! Writes whole files atomically, and reads ranges reliably.
 
 use std::ops::Range;
 use std::path::Path;
@@ -80,11 +80,19 @@ pub(crate) async fn write_padded<P: Platform>(
     Ok(())
 }
 
-/// The bytes of `range`, which need not be aligned; fewer at the end of the file.
+/// The bytes of `range`, which need not be aligned; fewer at the end of the file. Callers write them
+/// back or take them as proof of damage, so they are read twice. A third read decides where those differ.
 pub(crate) async fn read_range<F: File>(file: &F, range: Range<u64>) -> Result<Vec<u8>, IoError> {
     let start = align_down(range.start);
-    let blocks = file.read_at(start, (align_up(range.end) - start) as usize).await?;
-    Ok(unaligned(blocks.as_ref(), range).to_vec())
+    let read = || file.read_at(start, (align_up(range.end) - start) as usize);
+    let mut bytes = unaligned(read().await?.as_ref(), range.clone()).to_vec();
+    let second = unaligned(read().await?.as_ref(), range.clone()).to_vec();
+    if bytes != second {
+        let third = read().await?;
+        let votes = bytes.iter_mut().zip(second).zip(unaligned(third.as_ref(), range));
+        votes.filter(|((a, b), _)| **a != *b).for_each(|((a, _), c)| *a = *c);
+    }
+    Ok(bytes)
 }
 
 /// Reads up to `len` bytes from the block at `from`. Unreadable blocks are listed by their position in the result,
@@ -100,8 +108,8 @@ pub(crate) async fn read_lossy<F: File>(
     let (mut at, mut careful_to) = (0, 0);
     while at < len && at == bytes.len() {
         let step = if at < careful_to { BLOCK } else { STEP.min(len - at).next_multiple_of(BLOCK) };
-        match file.read_at(from + at as u64, step).await {
-            Ok(read) => bytes.extend_from_slice(read.as_ref()),
+        match read_range(file, from + at as u64..from + (at + step) as u64).await {
+            Ok(read) => bytes.extend(read),
             Err(error) if !error.is_unreadable() => return Err(error),
             Err(_) if at >= careful_to => {
                 careful_to = at + step;

@@ -43,6 +43,8 @@ pub(super) struct Cursor<P: Platform> {
     work: u64,
     /// The length of the batch that ended the walk because it exceeds `Want::batch_max`.
     pub(super) refused: Option<u64>,
+    /// The poll holds batches, so it ends at damage instead of waiting for memory to confirm it.
+    pub(super) has_served: bool,
 }
 
 impl<P: Platform> Cursor<P> {
@@ -55,6 +57,7 @@ impl<P: Platform> Cursor<P> {
             window: None,
             work: 0,
             refused: None,
+            has_served: false,
         }
     }
 
@@ -133,32 +136,37 @@ impl<P: Platform> Cursor<P> {
         if left == 0 {
             return Ok(None);
         }
-        let mut need = left.min(BATCH_HEADER_LEN as u64);
+        let (mut need, mut is_retry) = (left.min(BATCH_HEADER_LEN as u64), false);
         loop {
             let window = self.window(need, want).await.map_err(ReadFault::Io)?;
             let bytes = window.bytes().expect("it was waited for");
             let range = window.range(&bytes, self.at.position);
             let at = self.at.position;
-            match self.look(&window, &bytes.as_ref()[range.clone()], left) {
+            let why = match self.look(&window, &bytes.as_ref()[range.clone()], left) {
                 Ok(Look::Need(len)) if len > want.batch_max.max(need) => {
                     self.refused = Some(len);
                     return Ok(None);
                 }
-                // A read that brought less than it was asked for met the end of the file.
-                Ok(Look::Need(len)) if range.len() as u64 >= need => need = len,
-                Ok(Look::Need(_)) => {
-                    return Err(ReadFault::corrupt(at, truncated(at, need, range.len() as u64)));
+                Ok(Look::Need(len)) if range.len() as u64 >= need => {
+                    need = len;
+                    continue;
                 }
+                // A short read has reached the end of the file.
+                Ok(Look::Need(_)) => truncated(at, need, range.len() as u64),
                 Ok(Look::Batch(header)) => {
+                    if is_retry {
+                        self.source.view.tally.add(|c| &c.corrupt_reads, 1);
+                    }
                     let range = range.start..range.start + header.batch_length as usize;
                     return Ok(Some(Stored { header, bytes, range }));
                 }
-                Err(why) => {
-                    // It may be the read that was wrong, and not the file.
-                    self.source.view.life.forget(self.source.segment, &window);
-                    self.window = None;
-                    return Err(ReadFault::corrupt(at, why));
-                }
+                Err(why) => why,
+            };
+            // A second read must confirm the damage. At an index entry, the caller steps back instead.
+            self.source.view.life.forget(self.source.segment, &window);
+            (self.window, need) = (None, left.min(BATCH_HEADER_LEN as u64));
+            if std::mem::replace(&mut is_retry, true) || self.is_at_hint() || self.has_served {
+                return Err(ReadFault::corrupt(at, why));
             }
         }
     }

@@ -65,6 +65,7 @@ pub(super) async fn serve<P: Platform>(
         }
         // What was taken of it is counted; the rest may go.
         drop(batch);
+        cursor.has_served = next > wanted;
         want = self::want(selection, 0, &reader);
         found = self::next(&mut cursor, &want, wanted).await?;
     }

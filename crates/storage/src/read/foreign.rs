@@ -88,7 +88,7 @@ pub(super) struct Times {
     /// Some of the batches cannot be read.
     holes: bool,
     /// Damage follows the last readable batch.
-    torn: bool,
+    pub(super) torn: bool,
     /// The device did not give back some bytes: another walk may read them.
     unread: bool,
 }
@@ -102,10 +102,6 @@ struct Rise {
 }
 
 impl Times {
-    fn new(step: u64) -> Self {
-        Times { step, ..Times::default() }
-    }
-
     /// Records where a batch or a damaged range begins.
     fn place(&mut self, position: u64, offset: u64) {
         let rise = Rise { before: self.highest, position, offset };
@@ -133,11 +129,6 @@ impl Times {
     /// True where one of the batches is at or after `time`.
     pub(super) fn reach(&self, time: u64) -> bool {
         self.highest >= Some(time)
-    }
-
-    /// True where batches at the end of the segment cannot be read.
-    pub(super) fn is_torn(&self) -> bool {
-        self.torn
     }
 
     /// A place that no batch at or after `time` stands before; the first one stands less than a step
@@ -195,44 +186,35 @@ pub(crate) async fn latest_foreign<P: Platform>(
 /// Scans the foreign batches of `segment`, and skips damage.
 async fn walk<P: Platform>(view: &Rc<LogView<P>>, segment: u64) -> Result<Times, PollError> {
     let after = view.segments.borrow().after(segment);
-    let mut times = Times::new(view.config.index_step);
+    let mut times = Times { step: view.config.index_step, ..Times::default() };
     let mut from = Some(Start { position: 0, offset: segment, hint: false });
-    let mut suspect = None;
-    while let Some(start) = from {
+    while let Some(mut at) = from {
         let file = view.life.reader(segment, &view.log_path(segment)).await?;
         let source = Source::open(view, segment).await?;
-        let expect = expect_at(view.place.partition_id, start.offset);
-        let end = source.end;
+        let expect = expect_at(view.place.partition_id, at.offset);
         let file = Rc::new(view.shared.scheduled(IoClass::Poll, file));
-        let mut walker = Walker::new(file, start.position, end, end, expect, READ_BYTES);
-        let mut offset = start.offset;
+        let mut walker = Walker::new(file, at.position, source.end, source.end, expect, READ_BYTES);
         let fault = loop {
             match walker.next().await {
                 Ok(Some(found)) if found.header.base_offset < view.foreign.end => {
-                    times.place(found.at, found.header.base_offset);
+                    times.place(at.position, at.offset);
                     times.add(found.header.base_timestamp);
-                    offset = found.header.end_offset().unwrap_or(u64::MAX);
+                    at.position = walker.position();
+                    at.offset = found.header.end_offset().unwrap_or(u64::MAX);
                     // A sealed file ends with its last batch, whatever its length.
-                    if Some(offset) == after {
+                    if Some(at.offset) == after {
                         return Ok(times);
                     }
                 }
                 Ok(_) => return Ok(Times { torn: false, ..times }),
+                Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error.into()),
                 Err(fault) => break fault,
             }
         };
-        let at = Start { position: walker.position(), offset, hint: false };
-        from = match fault {
-            ReadFault::Io(error) if !error.is_unreadable() => return Err(PollError::Io(error)),
-            // The result is cached, so a second read must confirm the damage.
-            ReadFault::Damage(_) if suspect.replace(offset) != Some(offset) => Some(at),
-            _ => {
-                times.place(at.position, offset);
-                times.unread |= matches!(fault, ReadFault::Io(_));
-                (times.holes, times.torn) = (true, true);
-                damage::behind(&Cursor::new(source, at)).await?
-            }
-        };
+        times.place(at.position, at.offset);
+        times.unread |= matches!(fault, ReadFault::Io(_));
+        (times.holes, times.torn) = (true, true);
+        from = damage::behind(&Cursor::new(source, at)).await?;
     }
     Ok(times)
 }
@@ -254,7 +236,7 @@ mod tests {
         for round in 0..400 {
             let range = [3, 40, u64::MAX][round % 3];
             let (step, len) = (rng.between(1, 2_000), rng.between(1, 900));
-            let mut times = Times::new(step);
+            let mut times = Times { step, ..Times::default() };
             let (mut batches, mut position) = (Vec::new(), 0);
             for i in 0..rng.between(1, 3_000) {
                 let climb = if round % 2 == 0 { i } else { 0 };

@@ -46,7 +46,7 @@ pub(super) async fn first_foreign<P: Platform>(
         }
         // Damage continues through a segment that has no readable batch.
         torn.retain(|_| !times.reach(0));
-        torn.extend(this.into_iter().filter(|_| times.is_torn()));
+        torn.extend(this.into_iter().filter(|_| times.torn));
     }
     Ok(Foreign::None(torn))
 }

@@ -95,8 +95,9 @@ impl<F: File> Walker<F> {
         self.scan.position()
     }
 
-    /// The next batch; `None` at the end of the log in this file.
+    /// The next batch; `None` at the end of the log in this file. A second read must confirm damage.
     pub(crate) async fn next(&mut self) -> Result<Option<Found<F::Bytes>>, ReadFault> {
+        let mut retry = Some(self.scan.clone());
         loop {
             let position = self.scan.position();
             let (bytes, from) = match &self.window {
@@ -105,7 +106,7 @@ impl<F: File> Walker<F> {
             };
             let window = bytes.and_then(|b| b.as_ref().get(from..)).unwrap_or_default();
             let damage = |at, why, below_mark| ReadFault::Damage(Damage { at, why, below_mark });
-            match self.scan.next(window) {
+            let result = match self.scan.next(window) {
                 Step::Batch { at, batch, findings } => {
                     let header = *batch.header();
                     let range = from..from + batch.bytes().len();
@@ -113,19 +114,24 @@ impl<F: File> Walker<F> {
                     return Ok(Some(Found { at, header, findings, bytes, range }));
                 }
                 Step::End { .. } => return Ok(None),
-                Step::Torn { at, why } => return Err(damage(at, why, false)),
-                Step::Corrupt { at, why } => return Err(damage(at, why, true)),
-                Step::NeedBytes { len } => self.read(len).await?,
+                Step::Torn { at, why } => Err(damage(at, why, false)),
+                Step::Corrupt { at, why } => Err(damage(at, why, true)),
+                Step::NeedBytes { len } if retry.is_none() => self.read(len, 0).await,
+                Step::NeedBytes { len } => self.read(len, self.read_bytes).await,
+            };
+            match retry.take_if(|_| matches!(result, Err(ReadFault::Damage(_)))) {
+                Some(scan) => (self.scan, self.window) = (scan, None),
+                None => result?,
             }
         }
     }
 
-    /// Makes the window hold at least `len` bytes from the scan's position on.
-    async fn read(&mut self, len: u64) -> Result<(), ReadFault> {
+    /// Reads at least `len` bytes from the scan's position, and up to `ahead` if the file has them.
+    async fn read(&mut self, len: u64, ahead: usize) -> Result<(), ReadFault> {
         let position = self.scan.position();
         let start = align_down(position);
         let needed = align_up(position.saturating_add(len)) - start;
-        let wanted = needed.max(self.read_bytes as u64).min(align_up(self.end).max(start) - start);
+        let wanted = needed.max(ahead as u64).min(align_up(self.end).max(start) - start);
         let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
         self.window = None;
         let bytes = match self.file.read_at(start, wanted).await {

@@ -7,13 +7,12 @@ use std::path::Path;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
-use corelog_io::{BLOCK, Disk, File, IoError, Open, align_up};
+use corelog_io::{Disk, File, IoError, Open};
+
+use crate::dir::read_lossy;
 
 /// The copy while it is written.
 pub(crate) const TEMPORARY_FILE: &str = "tier-manifest.tmp";
-
-/// Bytes that are read at once.
-const PIECE: usize = 16 * BLOCK;
 
 /// The copy in `dir`; `None` if it is damaged or unreadable.
 pub(crate) async fn load<D: Disk>(
@@ -22,14 +21,8 @@ pub(crate) async fn load<D: Disk>(
     incarnation: u64,
 ) -> Result<Option<RemoteManifest>, IoError> {
     let file = disk.open(&dir.join(MANIFEST_COPY_FILE), Open::default()).await?;
-    let (len, mut bytes) = (file.len().await?.min(WHOLE_OBJECT_BYTES_MAX), Vec::new());
-    for at in (0..len).step_by(PIECE) {
-        match file.read_at(at, PIECE.min(align_up(len - at) as usize)).await {
-            Ok(piece) => bytes.extend_from_slice(piece.as_ref()),
-            Err(error) if error.is_unreadable() => return Ok(None),
-            Err(error) => return Err(error),
-        }
-    }
+    let len = file.len().await?.min(WHOLE_OBJECT_BYTES_MAX);
+    let (bytes, _) = read_lossy(&file, 0, len as usize).await?;
     file.close().await?;
     Ok(RemoteManifest::decode(&bytes, incarnation).ok())
 }

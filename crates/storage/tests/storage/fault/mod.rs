@@ -1,5 +1,6 @@
 //! Disk errors, slow disks and panics.
 
+mod bad_reads;
 mod faults;
 mod faults_opening;
 mod faults_reads;

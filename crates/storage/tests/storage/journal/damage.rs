@@ -38,6 +38,20 @@ fn assert_torn(sim: &Sim, shard: &mut Shard<'_>, partition: usize) {
 }
 
 #[test]
+fn a_bad_read_does_not_pass_for_a_torn_record() {
+    for seed in 0..48 {
+        let sim = Sim::new(seed);
+        let mut shard = Setup::of(2).start(&sim);
+        (0..10).for_each(|_| shard.round(0..2, &[3_000], Ack::Written));
+        let shard = shard.restart(|| {
+            sim.disk().process_kill(1);
+            sim.disk().inject(Fault::flip_read().on(FILE).from_nth(1 + seed % 4));
+        });
+        shard.assert_survives();
+    }
+}
+
+#[test]
 fn a_torn_record_ends_its_partition_and_later_batches_are_quarantined() {
     let sim = Sim::new(1);
     let shard = partly_synced(&sim);
@@ -88,6 +102,8 @@ fn a_loss_before_a_recorded_tear_keeps_its_offsets_taken() {
     let mut shard = flipped(&sim, shard, torn).restart(|| {
         sim.disk().process_kill(1);
         sim.disk().lift(fault);
+        // A failed write may have stored any of its sectors.
+        sim.disk().truncate(&segment, 0).unwrap();
         sim.disk().overwrite(FILE, synced, &[7; 8]).unwrap();
     });
     assert_eq!(shard.reports[0].damage, [OpenDamage::JournaledBatches { start: 2, end: 3 }]);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::common::*;
 use bytes::Bytes;
+use corelog_format::layout::batch_header::BATCH_LENGTH;
 use corelog_format::{BatchBuilder, BatchHeader, IndexEntry, Message};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp, Platform, Spawn};
@@ -237,11 +238,11 @@ fn answers_under(fault: &Fault, times: &[u64], damage: Option<u64>, time: u64) -
             if let Some(position) = damage {
                 sim.disk().flip_bit(log_file(0), position, 0).unwrap();
             }
-            sim.disk().inject(fault.clone().on("00.log").from_nth(1 + seed % 8));
+            sim.disk().inject(fault.clone().on("00.log").from_nth(1 + seed % 16));
             poll(&log, From::Timestamp(time), 1, 1).await.ok().map(|got| got.next - 1)
         })
     };
-    (0..80).filter_map(answer).collect()
+    (0..160).filter_map(answer).collect()
 }
 
 #[test]
@@ -256,6 +257,42 @@ fn a_bad_read_after_damage_does_not_hide_the_damage() {
 fn a_bad_read_does_not_hide_a_sound_batch() {
     let answers = answers_under(&Fault::flip_read(), &[100, 500, 200, 600, 700], None, 400);
     assert_eq!(answers, BTreeSet::from([3]));
+    let times = [100, 200, 500, 300, 600, 700];
+    assert_eq!(answers_under(&Fault::flip_read(), &times, Some(9_000), 400), BTreeSet::new());
+}
+
+#[test]
+fn a_misread_length_does_not_hide_a_sound_batch() {
+    let sim = Sim::new(1);
+    planted(&sim, &[100, 500, 200, 600], 10, 3);
+    let length = sim.disk().contents(log_file(0)).unwrap().len() / 3 + BATCH_LENGTH.at;
+    sim.run(async {
+        let (log, platform) = (open_cold(&sim).await, sim.platform().clone());
+        // The length exceeds the file until the scan has tried to read that much.
+        sim.disk().flip_bit(log_file(0), length as u64 + 2, 0).unwrap();
+        let delay = Fault::delay(Duration::from_secs(2));
+        sim.disk().inject(delay.of(IoOp::Read).on(".log").from_nth(2));
+        sim.platform().spawn().spawn(async move {
+            platform.clock().sleep(Duration::from_secs(1)).await;
+            platform.disk().flip_bit(log_file(0), length as u64 + 2, 0).unwrap();
+        });
+        assert_eq!(found(&log, 400).await, Some(3));
+    });
+}
+
+#[test]
+fn zeroed_batches_at_the_end_are_reported() {
+    for payload in [10, 2_000] {
+        let sim = Sim::new(1);
+        planted(&sim, &[100, 500, 200], payload, 3);
+        let len = sim.disk().contents(log_file(0)).unwrap().len() / 3;
+        sim.run(async {
+            let log = open_cold(&sim).await;
+            sim.disk().overwrite(log_file(0), len as u64, &vec![0; 2 * len]).unwrap();
+            let served = poll(&log, From::Timestamp(400), 1, 1).await.map(|got| got.messages);
+            assert!(matches!(served, Err(PollError::Corrupt { .. })), "{payload}: {served:?}");
+        });
+    }
 }
 
 /// What a producer writes as its own time is given back as it came, and decides neither lookups nor

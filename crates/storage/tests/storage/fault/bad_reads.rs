@@ -1,0 +1,87 @@
+//! A single read that returns wrong bytes from a sound file changes nothing, whichever read it is.
+
+use corelog_io::sim::{Fault, Rng, Sim};
+use corelog_storage::{Ack, From, OnGap, Policy};
+
+use crate::common::*;
+
+const PAYLOADS: [usize; 3] = [3_500; 3];
+
+/// Opens the log that `prepare` leaves with a flipped bit in each read in turn, appends, and checks everything.
+fn survives_each_bad_read(prepare: impl Fn(&Sim) -> Model) {
+    let is_hit = |nth: u64, seed| {
+        let sim = Sim::new(seed);
+        let mut model = prepare(&sim);
+        sim.run(async {
+            let fault = sim.disk().inject(Fault::flip_read().from_nth(nth));
+            let (log, report) = try_open(sim.platform(), small_segments()).await.unwrap();
+            let hits = sim.disk().hits(fault);
+            sim.disk().lift(fault);
+            assert_eq!(log.watermarks().appended(), model.end(), "read {nth}: {report:?}");
+            assert!(report.damage.is_empty() && report.quarantined.is_empty(), "{report:?}");
+            let bytes = batch(9, &[10]);
+            model.push(bytes.clone(), append_wait(&log, &bytes, Ack::Durable).await);
+            log.close().await.unwrap();
+            let log = open(sim.platform(), small_segments()).await;
+            model.check_all(&log, &mut Rng::new(seed)).await;
+            hits > 0
+        })
+    };
+    for seed in 0..16 {
+        assert!((1..).take_while(|nth| is_hit(*nth, seed)).count() > 2);
+    }
+}
+
+#[test]
+fn after_a_close() {
+    survives_each_bad_read(|sim| sim.run(filled(sim.platform(), small_segments(), &PAYLOADS)));
+}
+
+#[test]
+fn after_a_kill() {
+    survives_each_bad_read(|sim| filled_and_killed(sim, small_segments(), &PAYLOADS));
+}
+
+#[test]
+fn of_a_segment_that_a_backup_shares() {
+    survives_each_bad_read(|sim| {
+        let model = sim.run(filled(sim.platform(), small_segments(), &PAYLOADS));
+        sim.disk().hard_link(log_file(0)).unwrap();
+        model
+    });
+}
+
+#[test]
+fn of_consumer_offsets() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let mut log = log_of(&sim, 3).await;
+        for id in 0..200 {
+            log.store_offset(consumer(id), 1, Ack::Durable).await.unwrap();
+        }
+        for round in 0..32 {
+            log.close().await.unwrap();
+            sim.disk().inject(Fault::flip_read().on("consumer_offsets").from_nth(1 + round % 4));
+            log = open(sim.platform(), small_segments()).await;
+            assert_eq!(log.consumer_offset(consumer(199)).unwrap(), Some(1));
+        }
+    });
+}
+
+#[test]
+fn of_a_poll_that_skips_damage() {
+    let counted = (0..16).map(|seed| {
+        let sim = Sim::new(seed);
+        sim.run(async {
+            filled(sim.platform(), small_segments(), &PAYLOADS).await;
+            let (log, mut policy) =
+                (open(sim.platform(), small_segments()).await, Policy::default());
+            policy.on_gap = OnGap::Skip;
+            log.set_policy(policy);
+            sim.disk().inject(Fault::flip_read().on(".log"));
+            assert_eq!(poll(&log, From::Offset(1), 1, 1).await.unwrap().next, 2);
+            log.stats().corrupt_reads
+        })
+    });
+    assert_eq!(counted.max(), Some(1));
+}
