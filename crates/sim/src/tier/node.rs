@@ -34,6 +34,8 @@ pub(super) struct Node<'a> {
     /// A read of a local file may return wrong bytes once.
     pub(super) may_misread: Cell<bool>,
     pub(super) has_disk_faults: Cell<bool>,
+    /// Both local records of the log's start were lost when it started.
+    has_lost_start: bool,
 }
 
 impl<'a> Node<'a> {
@@ -83,6 +85,8 @@ impl<'a> Node<'a> {
         world.backlog.take();
         let client = shards.client(&ClientLimits::default());
         Ok(Node {
+            has_lost_start: ledger.has_rebuilt_manifest.get()
+                && world.damage.borrow().manifest_copy,
             world,
             ledger,
             shards,
@@ -102,7 +106,9 @@ impl<'a> Node<'a> {
     }
 
     fn is_start_guessed(&self) -> bool {
-        self.ledger.has_rebuilt_manifest.get() && self.world.damage.borrow().manifest_copy
+        // The world tracks only the owner's damage, and a restore does not repair the former owner.
+        let is_replaced = self.world.owner().number != self.ledger.number;
+        self.has_lost_start && (is_replaced || self.world.damage.borrow().manifest_copy)
     }
 
     /// The log's start and end, which must fit the ledger.
