@@ -14,7 +14,7 @@ const FILE_LENGTH_READERS: &[&str] = &[
     "resources/scheduler/file.rs", // forwards the call for one of the others
     "dir/segment.rs",    // an existing file may be reused for a new segment if it is empty
     "segment/index/load.rs", // bounds the read of an index, which is only a hint
-    "tier/copy.rs",      // bounds the read of a record that has its own checksum
+    "dir/copy.rs",       // bounds the read of a record that has its own checksum
 ];
 
 /// Calls that the simulator cannot intercept, as token patterns.

@@ -4,6 +4,7 @@
 //! A failed sync of a directory may have dropped any change that was pending, and no later sync covers those.
 //! The first failure is therefore latched: it poisons the partition, and every later change is refused.
 
+pub(crate) mod copy;
 mod files;
 pub(crate) mod manifest;
 pub(crate) mod quarantine;

@@ -7,12 +7,11 @@ use corelog_format::index_file_name;
 use corelog_format::tier::RemoteManifest;
 use corelog_io::{Disk, IoError, Open, Platform};
 
-use super::{PartitionDir, manifest};
+use super::{PartitionDir, copy, manifest};
 use crate::config::Place;
 use crate::error::OpenError;
 use crate::resources::FileOf;
 use crate::segment::index::{self, SparseIndex};
-use crate::tier::copy;
 
 /// It exposes neither the disk nor any method that changes a name or the manifest.
 pub(crate) struct DirReader<'a, P: Platform> {

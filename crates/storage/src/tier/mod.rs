@@ -8,13 +8,12 @@
 //! | `upload` | one segment, verified while it is read |
 //! | `merge` | whether the bucket's manifest continues the local log |
 //! | `read_back`, `salvage` | whole objects: to verify them, and to rebuild a manifest |
-//! | `remote`, `copy` | a partition's list of uploaded segments, in memory and on disk |
+//! | `remote` | a partition's list of uploaded segments; `dir::copy` reads its local copy |
 //! | `cache`, `fetch` | verified ranges for polls |
 //!
 //! The order of a partition's steps is in `partition/publish`.
 
 pub(crate) mod cache;
-pub(crate) mod copy;
 pub(crate) mod fetch;
 pub(crate) mod merge;
 mod owner;

@@ -23,12 +23,13 @@ use super::files::LogFiles;
 use super::host::Task;
 use super::repair::Repairer;
 use crate::condition::{Condition, Operation};
+use crate::dir::copy;
 use crate::notice::Notice;
 use crate::signal::before;
 use crate::tier::remote::Remote;
 use crate::tier::salvage::fetch;
 use crate::tier::schedule::{Job, Member};
-use crate::tier::{Role, Tier, TierError, TierStats, copy, is_over};
+use crate::tier::{Role, Tier, TierError, TierStats, is_over};
 
 /// After a probe has failed, the shard skips the others for this many times as long as it took.
 const PROBE_PAUSE_FACTOR: u32 = 12;

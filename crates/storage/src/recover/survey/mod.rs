@@ -21,10 +21,9 @@ use super::step::{COPY_FILE, COPY_INTENT, CUT_INTENT};
 use crate::config::Place;
 use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
 use crate::dir::manifest::{Bounds, Found, MANIFEST_FILE, Marker};
-use crate::dir::{DirReader, RECORD_SUFFIX, swap};
+use crate::dir::{DirReader, RECORD_SUFFIX, copy, swap};
 use crate::error::OpenError;
 use crate::segment::audit::Audit;
-use crate::tier::copy;
 
 /// What the directory records besides the log, for the running partition.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_io::store::WHOLE_OBJECT_BYTES_MAX;
 use corelog_io::{Disk, File, IoError, Open};
 
-use crate::dir::read_lossy;
+use super::read_lossy;
 
 /// The copy while it is written.
 pub(crate) const TEMPORARY_FILE: &str = "tier-manifest.tmp";
