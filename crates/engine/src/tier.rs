@@ -28,8 +28,8 @@
 //! | It is a backup or an older copy, or is fenced | [`take_over`] |
 //! | It is to move | [`hand_over`], then [`restore`] |
 
-pub use crate::api::hand_over::hand_over;
 pub use crate::api::hand_over::report::HandOverProgress;
+pub use crate::api::hand_over::{hand_over, hand_over_while};
 pub use crate::lifecycle::tier::keeper::TierStatus;
 pub use crate::lifecycle::tier::keeper::discard::CatalogConflict;
 pub use crate::lifecycle::tier::restore::{Restored, RestoredLog, restore, restore_read_only};

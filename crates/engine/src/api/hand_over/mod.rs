@@ -45,6 +45,21 @@ pub fn hand_over(
     timeout: Duration,
     mut on_progress: impl FnMut(HandOverProgress),
 ) -> Result<HandOverProgress, HandOverError> {
+    hand_over_while(builder, tier, timeout, |progress, _| {
+        on_progress(progress);
+        true
+    })
+}
+
+/// For tests: a [`hand_over`] that also times out when `waits` returns false. That function gets the
+/// progress and the cause that a timeout would report.
+#[doc(hidden)]
+pub fn hand_over_while(
+    builder: EngineBuilder,
+    tier: &Tier,
+    timeout: Duration,
+    waits: impl FnMut(HandOverProgress, &str) -> bool,
+) -> Result<HandOverProgress, HandOverError> {
     let store = Watched::new(Arc::clone(&tier.store));
     let mut tier = tier.clone().offsets_every(Duration::ZERO).local_bytes(u64::MAX).local_age(None);
     (tier.store, tier.seals_at_once) = (Arc::new(store.clone()), true);
@@ -67,7 +82,7 @@ pub fn hand_over(
         progress: Cell::new(progress),
         lack,
     };
-    block_on(or(run.verify(pending), run.supervise(timeout, &mut on_progress)))?;
+    block_on(or(run.verify(pending), run.supervise(timeout, waits)))?;
     engine.close_blocking()?;
     Ok(run.progress())
 }
@@ -172,24 +187,26 @@ impl Run {
         Ok(None)
     }
 
-    /// Reports the progress, and fails when there has been none for `timeout`.
+    /// Reports the progress, and fails when there has been none for `timeout` or `waits` returns false.
     async fn supervise(
         &self,
         timeout: Duration,
-        on_progress: &mut impl FnMut(HandOverProgress),
+        mut waits: impl FnMut(HandOverProgress, &str) -> bool,
     ) -> Result<(), HandOverError> {
         let (mut last, mut since) = (self.progress(), Instant::now());
-        while since.elapsed() < timeout {
-            on_progress(last);
+        loop {
+            let cause = match &self.store.activity().last_error {
+                Some(error) => format!("the store's last error was: {error}"),
+                None => "the store reported no error; see the warnings in the log".to_owned(),
+            };
+            let why = format!("{}; {cause}", self.lack.borrow());
+            if since.elapsed() >= timeout || !waits(last, &why) {
+                return Err(HandOverError::Stalled { timeout, why });
+            }
             Delay::new(CHECK_EVERY).await;
             if self.progress() != last {
                 (last, since) = (self.progress(), Instant::now());
             }
         }
-        let cause = match self.store.activity().last_error.take() {
-            Some(error) => format!("the store's last error was: {error}"),
-            None => "the store reported no error; see the warnings in the log".to_owned(),
-        };
-        Err(HandOverError::Stalled { timeout, why: format!("{}; {cause}", self.lack.take()) })
     }
 }

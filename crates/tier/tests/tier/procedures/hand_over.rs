@@ -3,9 +3,8 @@
 use std::time::{Duration, Instant};
 
 use corelog::error::HandOverError;
-use corelog::tier::{hand_over, restore};
+use corelog::tier::{hand_over, hand_over_while, restore};
 use corelog::{Ack, BatchBuilder, Message, PartitionId, Poll};
-use corelog_testkit::wait::until;
 use corelog_tier::{ObjectStore, StoreError, StoreErrorKind};
 use futures_lite::future::block_on;
 
@@ -61,15 +60,15 @@ fn journaled_messages_and_offsets_arrive_over_a_slow_store() {
 #[test]
 fn it_fails_with_the_cause_while_the_bucket_lacks_anything() {
     let place = backed_up();
-    // Under load, a short timeout may pass before the fault is reached.
     let stalls = |tier, cause: &str| {
-        let error =
-            || hand_over(place.builder("old"), &tier, Duration::from_secs(1), |_| {}).unwrap_err();
-        until(
-            cause,
-            error,
-            |it| matches!(it, HandOverError::Stalled { why, .. } if why.contains(cause)),
-        );
+        // The cause must persist, and only then does the hand-over time out.
+        let mut reports = 0;
+        let result = hand_over_while(place.builder("old"), &tier, TIMEOUT, |_, why| {
+            reports += u32::from(why.contains(cause));
+            reports < 5
+        });
+        let Err(HandOverError::Stalled { why, .. }) = result else { panic!("{cause}: {result:?}") };
+        assert!(why.contains(cause), "{cause}: {why}");
     };
     let denying = |suffix| {
         gated(&place, move |key, is_write| match is_write && key.ends_with::<&str>(suffix) {
@@ -79,6 +78,9 @@ fn it_fails_with_the_cause_while_the_bucket_lacks_anything() {
     };
     stalls(gated(&place, |_, _| Ok(TIMEOUT)), "catalog");
     stalls(denying(".log"), "AccessDenied");
+    // Repeated attempts are not progress, so the real timeout also ends it.
+    let result = hand_over(place.builder("old"), &denying(".log"), Duration::from_secs(1), |_| {});
+    assert!(matches!(result, Err(HandOverError::Stalled { .. })), "{result:?}");
     upload(&place, "old");
     super::offline(&place, "old", |client| {
         client.store_offset(P, reader(), 3, Ack::Durable).wait().unwrap()
