@@ -68,6 +68,8 @@ pub struct Config {
     /// The memory that defaults are scaled to, in bytes, if it is less than the machine and the cgroup
     /// allow. Default `None`.
     pub memory_limit: Option<usize>,
+    /// Make the buffer pools resident at startup: see [`EngineBuilder::prefault`]. Default false.
+    pub prefault: bool,
     /// What the engine may use.
     pub engine: Limits,
     /// What clients may use.
@@ -129,6 +131,7 @@ impl Config {
             direct_io: DirectIo::default(),
             runtime: None,
             memory_limit: None,
+            prefault: false,
             engine: Limits::default(),
             clients: ClientsMay::default(),
             metrics: None,
@@ -165,6 +168,7 @@ impl Config {
             .resources(explicit.fold(resources, Resources::keeping))
             .limits(self.engine.clone())
             .grow_cache(self.grow_cache)
+            .prefault(self.prefault)
             .state_machine(self.cluster.listen.is_some() || corelog_cluster::is_member(&self.data))
             .accept_journal_loss(corelog_cluster::is_member(&self.data))
             .journal(self.journal)

@@ -73,7 +73,7 @@ pub(super) const HEADINGS: [(&str, &str); 9] = [
     ),
     ("Tuning: cluster", "cluster_election cluster_checkpoint"),
     ("Tuning: clients", "connections frame_ reply_ failed_ login_ idle_ stop_ tier_poll"),
-    ("Tuning: engine", "engine_"),
+    ("Tuning: engine", "engine_ prefault"),
 ];
 
 /// The option with this key.
@@ -196,6 +196,8 @@ pub(super) const OPTIONS: &[Opt] = &[
          cover all CPUs or --cpus is set)"),
     option!("memory_limit", "SIZE" or "auto", in Size, broker.memory_limit,
         "Memory to scale the defaults to, if less than the machine's and the cgroup's; at least 32MiB"),
+    option!("prefault", "BOOL", bool, broker.prefault,
+        "Make the buffer pools resident at startup; by default they grow under load"),
     option!("direct_io", "WORD", DirectIo, broker.direct_io,
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,

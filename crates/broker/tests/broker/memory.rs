@@ -103,6 +103,14 @@ fn an_idle_broker_releases_the_memory_of_password_hashes() {
     }
 }
 
+#[test]
+fn the_pools_are_resident_from_the_start_only_with_prefault() {
+    let data = directory();
+    let start = |flag| limited(data.path(), &format!("--engine-registered-bytes 64MiB {flag}"));
+    let [lazy, eager] = ["", "--prefault"].map(|flag| kib(&start(flag), "RssAnon") >> 10);
+    assert!(lazy < 64 && eager >= 64, "{lazy} and {eager} MiB");
+}
+
 /// A broker with memory for one poll of a `LONG` message.
 fn scarce() -> Running {
     Running::start_with(|config| {
