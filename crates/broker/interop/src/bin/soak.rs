@@ -1,16 +1,22 @@
-//! Eight producers and eight consumers of the SDK for as long as is asked for: nothing is lost,
-//! nothing comes twice or out of order, and the broker's memory and descriptors stay what they were
-//! once it was warm.
+//! Runs eight producers and eight consumers of the SDK. It panics if a message is lost, repeated or
+//! reordered, or if the broker leaks memory, buffers or descriptors.
 //!
-//! Usage: `soak [MINUTES [BATCH]]`, with `CORELOG_BROKER` as `scripts/soak.sh` sets it. Exit 1 where
-//! something is wrong. Batches are of 1 to 200 messages with a rest behind each; with BATCH, of as
-//! many without a rest.
+//! Usage: `soak [MINUTES [BATCH]]`, with `CORELOG_BROKER` as `scripts/soak.sh` sets it. Producers send
+//! batches of 1 to 200 messages with pauses, or batches of BATCH messages without pauses.
+//!
+//! The broker's bounded caches fill whenever a consumer lags, which can first happen at any time. So the
+//! buffer pools are resident from the start, and each existing file may have one descriptor.
 
+use std::collections::HashSet;
+use std::fs;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Broker, cpu_seconds, id, memory};
+use corelog_interop::{
+    Endpoint, Node, cpu_seconds, directory_for_data, id, memory, program, until_async,
+};
 use iggy::prelude::*;
 
 const PARTITIONS: u32 = 8;
@@ -21,6 +27,15 @@ const WARM_UP: f64 = 0.2;
 /// What memory may grow by behind the warm-up, bytes, and descriptors.
 const MEMORY_GROWTH_MAX: u64 = 16 << 20;
 const FILES_GROWTH_MAX: usize = 16;
+
+/// Each pool has ample room beside its cache, and a journal's backlog stays small.
+const OPTIONS: &str = "--shards 2 --prefault --engine-registered-bytes 128MiB \
+                       --engine-cache-bytes 32MiB --journal-bytes 2MiB";
+
+/// Bytes of buffers that an idle broker may use: both caches, and a write buffer per partition.
+const IDLE_BUFFERS_MAX: f64 = ((2 * 32 + PARTITIONS) << 20) as f64 + EMPTY_BUFFERS_MAX;
+/// The same for a broker without messages.
+const EMPTY_BUFFERS_MAX: f64 = 1e6;
 
 /// A consumer that is further behind makes its producer wait: the disk is not without end.
 const BEHIND_MAX: u64 = 200_000;
@@ -46,8 +61,13 @@ async fn main() {
     let minutes: f64 = std::env::args().nth(1).map_or(60.0, |word| word.parse().unwrap());
     let batch: Option<u64> = std::env::args().nth(2).map(|word| word.parse().unwrap());
     let length = Duration::from_secs_f64(60.0 * minutes);
-    let broker = Broker::start();
-    let client = broker.client().await;
+    let directory = tempfile::tempdir_in(directory_for_data()).unwrap().keep();
+    println!("the soak's log and data are in {}, and stay if it fails", directory.display());
+    let mut broker = Node::new(&program("CORELOG_BROKER"), &directory, "soak");
+    broker.spawn(&Vec::from_iter(OPTIONS.split(' ')));
+    broker.listening().unwrap();
+    let endpoint = Endpoint { address: broker.client.address(), ca: None };
+    let client = endpoint.root().await;
     client.create_stream("soak").await.unwrap();
     let options = TopicCreateOptions {
         partitions_count: Some(PARTITIONS),
@@ -60,11 +80,11 @@ async fn main() {
     let all: Vec<Arc<Progress>> = (0..PARTITIONS).map(|_| Arc::default()).collect();
     let mut tasks = Vec::new();
     for (partition, progress) in (0..).zip(&all) {
-        let (sends, polls) = (broker.client().await, broker.client().await);
+        let (sends, polls) = (endpoint.root().await, endpoint.root().await);
         tasks.push(tokio::spawn(produce(sends, partition, Arc::clone(progress), until, batch)));
         tasks.push(tokio::spawn(consume(polls, partition, Arc::clone(progress))));
     }
-    let samples = watch(&broker, &all, until, length).await;
+    let samples = watch(broker.pid().unwrap(), &all, until, length).await;
     for task in tasks {
         tokio::time::timeout(2 * ANSWER_MAX, task).await.expect("a client hangs").unwrap();
     }
@@ -73,9 +93,10 @@ async fn main() {
             (progress.sent.load(Ordering::Relaxed), progress.seen.load(Ordering::Relaxed));
         assert!(sent > 0 && sent == seen, "partition {partition}: {sent} sent, {seen} polled");
     }
-    // An exit drops nothing, and the process would stay.
+    assert_flat(&samples, length);
+    await_release(&broker, &endpoint.root().await).await;
     drop(broker);
-    std::process::exit(i32::from(!is_flat(&samples, length)));
+    fs::remove_dir_all(directory).unwrap();
 }
 
 /// Sends batches of `fixed` messages, or of 1 to 200, of up to 2 KB, each of which says which one it
@@ -158,19 +179,49 @@ struct Sample {
     files: usize,
 }
 
-/// Looks at the broker a hundred times.
-async fn watch(
-    broker: &Broker,
-    all: &[Arc<Progress>],
-    until: Instant,
-    length: Duration,
-) -> Vec<Sample> {
-    let (begin, pid) = (until - length, broker.pid());
+/// Checks for the leaks that samples do not show: inside a pool, and of a file's only descriptor.
+async fn await_release(broker: &Node, client: &IggyClient) {
+    let buffers = async || buffer_bytes(broker);
+    let at_most = |max: f64| move |bytes: &Option<f64>| bytes.is_some_and(|it| it <= max);
+    until_async("only the caches hold buffers", buffers, at_most(IDLE_BUFFERS_MAX)).await;
+    client.purge_stream(&id("soak")).await.unwrap();
+    until_async("the purge frees all buffers", buffers, at_most(EMPTY_BUFFERS_MAX)).await;
+    let data = broker.data.canonicalize().unwrap();
+    let is_deleted = |path: &PathBuf| path.starts_with(&data) && !path.exists();
+    let deleted = async || Vec::from_iter(open_paths(broker.pid().unwrap()).filter(is_deleted));
+    until_async("deleted files are closed", deleted, Vec::is_empty).await;
+}
+
+/// Bytes of read and write buffers that are in use, if the broker reports them.
+fn buffer_bytes(broker: &Node) -> Option<f64> {
+    let reply = broker.get("/metrics")?;
+    let sum = |name: &str| {
+        let lines = reply.lines().filter(|line| line.starts_with(name));
+        lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).reduce(|a, b| a + b)
+    };
+    Some(sum("corelog_read_pool_bytes{")? + sum("corelog_write_pool_bytes{")?)
+}
+
+/// The target of each descriptor.
+fn open_paths(pid: u32) -> impl Iterator<Item = PathBuf> {
+    let links = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
+    links.filter_map(|link| fs::read_link(link.ok()?.path()).ok())
+}
+
+/// Counts descriptors, except for the first one of each existing file. Those of deleted files count.
+fn descriptors(pid: u32) -> usize {
+    let mut files = HashSet::new();
+    open_paths(pid).filter(|path| !(path.is_file() && files.insert(path.clone()))).count()
+}
+
+/// Samples the broker about a hundred times.
+async fn watch(pid: u32, all: &[Arc<Progress>], until: Instant, length: Duration) -> Vec<Sample> {
+    let begin = until - length;
     let mut samples = Vec::new();
     println!("minutes, memory MB, files, broker CPU s, messages");
     while Instant::now() < until {
         tokio::time::sleep(length / 100).await;
-        let files = std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
+        let files = descriptors(pid);
         let sample = Sample { at: begin.elapsed(), memory: memory(pid).resident, files };
         let seen: u64 = all.iter().map(|progress| progress.seen.load(Ordering::Relaxed)).sum();
         if samples.len() % 10 == 9 {
@@ -187,21 +238,21 @@ async fn watch(
     samples
 }
 
-/// True where what there is at most in the last part of the time is not more than what there was at
-/// most in the first part behind the warm-up, but for what may be.
-fn is_flat(samples: &[Sample], length: Duration) -> bool {
+/// Compares the peaks of the two halves of the time after the warm-up.
+fn assert_flat(samples: &[Sample], length: Duration) {
     let warm: Vec<&Sample> =
         samples.iter().filter(|sample| sample.at > length.mul_f64(WARM_UP)).collect();
     let (first, last) = warm.split_at(warm.len() / 2);
     let memory = |part: &[&Sample]| part.iter().map(|sample| sample.memory).max().unwrap();
     let files = |part: &[&Sample]| part.iter().map(|sample| sample.files).max().unwrap();
-    println!(
+    let peaks = format!(
         "memory at most {:.1} MB, then {:.1} MB; files at most {}, then {}",
         memory(first) as f64 / 1e6,
         memory(last) as f64 / 1e6,
         files(first),
         files(last)
     );
-    memory(last) <= memory(first) + MEMORY_GROWTH_MAX
-        && files(last) <= files(first) + FILES_GROWTH_MAX
+    assert!(memory(last) <= memory(first) + MEMORY_GROWTH_MAX, "memory leaks: {peaks}");
+    assert!(files(last) <= files(first) + FILES_GROWTH_MAX, "descriptors leak: {peaks}");
+    println!("{peaks}");
 }
