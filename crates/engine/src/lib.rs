@@ -159,7 +159,7 @@ pub use api::context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
 #[doc(hidden)]
-pub use data_dir::{durable, quarantine::Quarantine, replace_file};
+pub use data_dir::{durable, quarantine::Quarantine, replace_file, volumes};
 pub use error::any::{Error, Result};
 pub use limits::Limits;
 pub use runtime::Pinning;

@@ -21,6 +21,12 @@ pub enum Condition {
     /// It does not know yet whether the bucket holds later offsets.
     #[error("the partition is reading the bucket's manifest; retry")]
     Starting,
+    /// It is a replica that may lack messages which another one holds.
+    #[error(
+        "the partition is checking its files, and copying what they lack from other replicas; the \
+         event repair_failed names any obstacle"
+    )]
+    Refilling,
     /// It is about to close, and completes only the requests that do not wait.
     #[error("the partition is closing; open it again")]
     Stopping,
@@ -123,9 +129,9 @@ impl Condition {
     /// Every condition, in order.
     #[rustfmt::skip]
     pub const ALL: &[Condition] = &[
-        Self::Serving, Self::NoStore, Self::Reconciling, Self::Starting, Self::Stopping,
-        Self::Closed, Self::OffsetsUnread, Self::Diverged, Self::BehindBucket, Self::Poisoned,
-        Self::JournalLost, Self::DirectoryLost,
+        Self::Serving, Self::NoStore, Self::Reconciling, Self::Starting, Self::Refilling,
+        Self::Stopping, Self::Closed, Self::OffsetsUnread, Self::Diverged, Self::BehindBucket,
+        Self::Poisoned, Self::JournalLost, Self::DirectoryLost,
     ];
 
     #[rustfmt::skip]
@@ -140,6 +146,7 @@ impl Condition {
             Self::NoStore       => ([ok,   ok,  no,   ok,  ok,    ok,   ok,  ok,   ok,    no,   ok],   Operator),
             Self::Reconciling   => ([ok,   ok,  ok,   ok,  read,  read, ok,  ok,   ok,    read, ok],   Retry),
             Self::Starting      => ([read, ok,  ok,   ok,  read,  read, ok,  ok,   ok,    read, ok],   Retry),
+            Self::Refilling     => ([ok,   ok,  ok,   ok,  ok,    ok,   ok,  ok,   ok,    no,   no],   Retry),
             Self::Stopping      => ([ok,   ok,  no,   no,  no,    no,   ok,  no,   ok,    next, next], Reopen),
             Self::Closed        => ([no,   no,  no,   no,  no,    no,   no,  no,   no,    next, next], Reopen),
             Self::OffsetsUnread => ([no,   ok,  ok,   ok,  ok,    ok,   ok,  ok,   no,    no,   no],   Retry),

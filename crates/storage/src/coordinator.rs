@@ -12,6 +12,11 @@ pub trait Coordinator: Send + Sync + 'static {
 
     /// The other copies of the partition with this incarnation.
     fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource>;
+
+    /// Whether a repair may write this many more bytes to the disk. If not, it continues later.
+    fn reserve_for_repair(&self, _bytes: u64) -> bool {
+        true
+    }
 }
 
 /// Holds an engine's [`Coordinator`], once it has one. Clones share it.

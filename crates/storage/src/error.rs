@@ -266,9 +266,13 @@ pub enum OpenError {
     },
     /// The directory belongs to an earlier or later partition of the same id.
     #[error(
-        "{} holds incarnation {found}, expected {expected}: put back the right files, run \
-         `corelog-broker --rebuild-catalog` if the catalog is an old copy, or move the directory away",
-        dir.display()
+        "{} holds incarnation {found}, expected {expected}: {}put back the right files, or move the \
+         directory away and restart",
+        dir.display(),
+        match found < expected {
+            true => "its files are older than the partition, as after a purge that they missed; ",
+            false => "run `corelog-broker --rebuild-catalog` if a single node's catalog is an old copy, ",
+        }
     )]
     OtherIncarnation {
         /// The partition's directory.

@@ -62,7 +62,7 @@ pub enum RepairError {
     /// The local disk failed.
     #[error("{0}; {remedy}", remedy = .0.remedy())]
     Io(#[from] IoError),
-    /// A backup is running, the segment is still being sealed or the partition is closing.
+    /// A backup is running, the segment is still being sealed, space is short or the partition is closing.
     #[error("the repair was postponed")]
     Postponed,
 }

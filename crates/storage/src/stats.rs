@@ -44,6 +44,8 @@ macro_rules! counts {
             pub waiting_appends: usize,
             /// The most severe condition that holds.
             pub condition: Condition,
+            /// While a replica is [refilling](Condition::Refilling), the messages left to check or copy.
+            pub missing_messages: u64,
             /// The partition takes no more appends.
             pub poisoned: bool,
             /// The partition's directory is missing or empty, so it only serves what the bucket holds.
@@ -64,6 +66,7 @@ macro_rules! counts {
                     writes_in_flight: 0,
                     waiting_appends: 0,
                     condition,
+                    missing_messages: 0,
                     poisoned: condition >= Condition::Poisoned,
                     files_missing: condition == Condition::DirectoryLost,
                     storage_full: false,

@@ -47,7 +47,7 @@ pub enum TierError {
         "the local catalog is lost, rebuilt or older than the bucket's, so nothing is uploaded; \
          mount any missing directory, stop this node and run --rebuild-catalog, or --restore into a \
          new directory; to keep the local catalog and delete what only the bucket has, run \
-         --tier-discard"
+         --tier-discard; a member of a cluster needs an empty directory and --cluster replace instead"
     )]
     Outdated,
     /// The store accepted a write whose condition did not hold.

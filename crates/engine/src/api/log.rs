@@ -146,6 +146,15 @@ impl Log {
         Ok(accepted.into_iter().map(|loss| loss.offsets).collect())
     }
 
+    /// Records durably that the loss of `offsets` was accepted on another replica. Nothing is verified or
+    /// deleted, and polls skip only what no copy can serve.
+    ///
+    /// # Errors
+    /// The partition is unavailable, or cannot store the decision.
+    pub async fn adopt_loss(&self, offsets: Range<u64>) -> Result<(), ControlError> {
+        self.client.losses(self.id, LossQuery::Adopt(offsets)).await.map(drop)
+    }
+
     /// Repairs damaged or missing batches from `source`, such as another engine's `Log`, and serves polls
     /// from it meanwhile. A bucket is tried first. The source must hold the same incarnation.
     ///

@@ -13,6 +13,7 @@ pub(crate) mod clock_record;
 pub mod durable;
 pub(crate) mod lock;
 pub(crate) mod quarantine;
+pub mod volumes;
 
 pub(crate) use durable::{create_dirs, sync_dir};
 

@@ -114,7 +114,7 @@ impl Works {
         let deleted: BTreeSet<_> = model.deleted().map(|ended| self.trash.path(ended)).collect();
         let in_trash = list(&self.dir.trash()).unwrap_or_default().into_iter();
         paths.extend(in_trash.map(|entry| entry.path()).filter(|path| !deleted.contains(path)));
-        paths.iter().for_each(|path| self.events.directory_unlisted(path));
+        paths.iter().for_each(|path| self.events.directory_unlisted(path, model.applied.is_some()));
         drop(model);
         self.trash.remove(discarded);
         strangers.retain(|(_, contents)| self.rules.strict || *contents != Contents::Foreign);

@@ -12,7 +12,7 @@ use crate::error::{AppendError, LogError};
 use crate::signal::before;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// The only place where the condition changes.
+    /// The only place where a condition is set. `Refilling` is derived from the state of repair.
     pub(super) fn set_condition(&self, condition: Condition, holds: bool) {
         self.view.status.set(condition, holds);
         self.admits.set(self.is_admitting());
@@ -49,7 +49,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             Poisoned | JournalLost | DirectoryLost => {
                 self.appender.borrow().fault().cloned().map(AppendError::Poisoned)
             }
-            Serving | NoStore | Reconciling | Starting | Diverged | BehindBucket => None,
+            Serving | NoStore | Reconciling | Starting | Refilling | Diverged | BehindBucket => {
+                None
+            }
         };
         detailed.unwrap_or(AppendError::OutOfService(condition))
     }

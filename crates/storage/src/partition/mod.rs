@@ -426,7 +426,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// The most severe condition that holds.
     pub fn condition(&self) -> Condition {
-        self.inner.view.status.condition()
+        self.stats().condition
     }
 
     /// Repairs damaged batches from `source`, if the bucket lacks them. It survives [`Partition::reopen`].
@@ -440,7 +440,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// The partition's condition refuses the query, or the decision cannot be stored.
     pub async fn losses(&self, query: LossQuery) -> Result<Vec<LostRange>, LogError> {
         self.inner.check(match query {
-            LossQuery::Accept(_) | LossQuery::AcceptEach(_) => Operation::AcceptLoss,
+            LossQuery::Accept(_) | LossQuery::AcceptEach(_) | LossQuery::Adopt(_) => {
+                Operation::AcceptLoss
+            }
             LossQuery::Known | LossQuery::All | LossQuery::Accepted => Operation::Poll,
         })?;
         self.inner.unless_closed(self.inner.repairer().losses(query)).await
@@ -472,14 +474,19 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// Counters and queue lengths.
     pub fn stats(&self) -> PartitionStats {
         let inner = &self.inner;
-        let appender = inner.appender.borrow();
+        let is_replica = inner.shared.has_replicas();
+        let missing_messages = if is_replica { inner.repairer().missing_messages() } else { 0 };
+        let least = if missing_messages > 0 { Condition::Refilling } else { Condition::Serving };
+        let (appender, condition) =
+            (inner.appender.borrow(), inner.view.status.condition().max(least));
         PartitionStats {
+            missing_messages,
             segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),
             storage_full: inner.full.get(),
             retention_hold: inner.blocked.hold.get(),
-            ..PartitionStats::new(appender.watermarks(), self.condition(), inner.view.tally.read())
+            ..PartitionStats::new(appender.watermarks(), condition, inner.view.tally.read())
         }
     }
 }

@@ -40,7 +40,7 @@ fn row(condition: Condition) -> Option<(&'static [Command], &'static str)> {
         BehindBucket => (&[Ready, Send, HandOver], "--take-over"),
         JournalLost => (&[Ready, Losses, Send, HandOver], "--losses"),
         DirectoryLost => (&[Ready, Backup, Scrub, Losses, Send, HandOver], "--losses"),
-        Reconciling | Starting | Stopping | Closed | Poisoned => return None,
+        Reconciling | Starting | Refilling | Stopping | Closed | Poisoned => return None,
     })
 }
 

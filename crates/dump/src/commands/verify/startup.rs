@@ -111,7 +111,8 @@ pub(super) fn faults(
     }
     let newest = journals.iter().filter_map(|it| Some(it.ring.records.last()?.incarnation)).max();
     if newest.zip(home.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
-        let remedy = "put back the current one, or run `corelog-broker --rebuild-catalog`";
+        let remedy =
+            "put back the current one, or on a single node run `corelog-broker --rebuild-catalog`";
         fault("catalog.redb", &format!("is older than the journals; {remedy}"));
     }
     for dir in home.catalog.directories().filter(|dir| is_lost(&home.path.join(dir))) {

@@ -22,6 +22,7 @@ use super::settings::Tier;
 use super::{new_dir, owner_file};
 use crate::catalog::{CatalogError, CatalogKeeper, Desk, Jobs, NotTaken, TierView, now_us};
 use crate::data_dir::DataDir;
+use crate::data_dir::volumes::Volumes;
 use crate::observe::Events;
 use files::AtStartup;
 use publisher::Publisher;
@@ -273,10 +274,10 @@ impl State {
 
     /// The checks that must not wait for the store. Never returns.
     async fn watch(&self) {
+        let mut volumes = Volumes::new(vec![self.dir.root().to_owned()], Vec::new());
         loop {
-            if let Ok(disk) = rustix::fs::statvfs(self.dir.root()) {
-                let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-                self.ownership.report_space(bytes(disk.f_bavail), bytes(disk.f_blocks), now_us());
+            for volume in volumes.measure() {
+                self.ownership.report_space(volume.free_bytes, volume.total_bytes, now_us());
             }
             self.confirm_if_marked();
             Delay::new(LOOK_EVERY).await;

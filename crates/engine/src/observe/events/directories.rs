@@ -9,10 +9,15 @@ use super::{Events, tell};
 use crate::groups::GroupId;
 
 impl Events {
-    pub(crate) fn directory_unlisted(&self, path: &Path) {
-        tell!(self, "directory_unlisted", "corelog::catalog", ERROR, { path = %path.display(), },
-            "the catalog does not list this data, so it is neither served nor deleted; \
-             `corelog-broker --rebuild-catalog` adopts what is under streams/");
+    pub(crate) fn directory_unlisted(&self, path: &Path, is_replicated: bool) {
+        let remedy = match is_replicated {
+            true => {
+                "if it was deleted in the cluster while it was not mounted, move it away and restart"
+            }
+            false => "`corelog-broker --rebuild-catalog` adopts what is under streams/",
+        };
+        tell!(self, "directory_unlisted", "corelog::catalog", ERROR, { path = %path.display(), remedy, },
+            "the catalog does not list this data, so it is neither served nor deleted");
     }
 
     pub(crate) fn directory_unreadable(&self, error: &IoError) {

@@ -5,7 +5,7 @@ mod forks;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::ops::Deref;
+use std::ops::{Deref, Range};
 use std::rc::{Rc, Weak};
 
 use corelog_format::tier::{Fork, RemoteSegment};
@@ -17,6 +17,7 @@ use crate::condition::Operation;
 use crate::dir::PartitionDir;
 use crate::read::{Gaps, LogView};
 use crate::tier::fetch::Object;
+use crate::tier::remote::Suspicion;
 
 /// A [`LogView`], with access to the directory and its records. Nothing here can append.
 pub(super) struct LogFiles<P: Platform> {
@@ -74,6 +75,26 @@ impl<P: Platform> LogFiles<P> {
     /// The published segment that holds `offset`.
     pub(super) fn listed(&self, offset: u64) -> Option<RemoteSegment> {
         self.remote.as_ref()?.known.borrow().holding(offset).copied()
+    }
+
+    /// The ranges that no upload will bring to the bucket, and `with_damaged` those of its damaged objects.
+    pub(super) fn bucket_holes(&self, with_damaged: bool) -> Vec<Range<u64>> {
+        let Some((_, remote)) = self.bucket() else { return Vec::new() };
+        let (known, suspects) = (remote.known.borrow(), remote.suspects.borrow());
+        let (mut holes, mut next) = (Vec::new(), known.start);
+        for segment in &known.segments {
+            holes.extend((next < segment.base).then_some(next..segment.base));
+            if with_damaged
+                && (segment.is_damaged || suspects.get(&segment.base) == Some(&Suspicion::Lost))
+            {
+                holes.push(segment.base.max(known.start)..segment.end);
+            }
+            next = segment.end;
+        }
+        holes
+            .extend(self.segments.borrow().all().find(|base| *base >= next).map(|base| next..base));
+        holes.retain(|it| !it.is_empty());
+        holes
     }
 
     pub(super) fn object(&self, segment: RemoteSegment) -> Object {

@@ -18,7 +18,6 @@ use crate::notice::Notice;
 use crate::partition::repair::{Batches, Gap, verified};
 use crate::read::{self, From, PollQuery, Reader};
 use crate::segment::audit::offsets_of;
-use crate::tier::remote::Suspicion;
 use crate::tier::{TierError, is_over};
 
 const READ_BYTES: usize = 1 << 20;
@@ -40,25 +39,14 @@ pub(super) struct Backoff {
 impl Backoff {
     /// The visible offsets that are due: damaged segments, and the ranges between segments.
     pub(super) fn due<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<Range<u64>> {
-        let Tiering { log, repairer, tier, remote, .. } = tiering;
+        let Tiering { log, repairer, tier, .. } = tiering;
         if !log.shared.has_replicas() || !is_over(self.pause, self.since_us, tier.now_us()) {
             return Vec::new();
         }
-        let (known, suspects) = (remote.known.borrow(), remote.suspects.borrow());
-        let (mut due, mut next, has_peers) = (Vec::new(), known.start, repairer.has_peers());
-        for segment in &known.segments {
-            due.extend((next < segment.base).then_some(next..segment.base));
-            if has_peers
-                && (segment.is_damaged || suspects.get(&segment.base) == Some(&Suspicion::Lost))
-            {
-                due.push(segment.base.max(known.start)..segment.end);
-            }
-            next = segment.end;
-        }
-        let files = log.segments.borrow();
-        due.extend(files.all().find(|base| *base >= next).map(|base| next..base));
+        let has_peers = repairer.has_peers();
+        let (mut due, files) = (log.bucket_holes(has_peers), log.segments.borrow());
         let limit = log.visible.get().min(log.marks.stored().segment);
-        due.retain(|it| !it.is_empty() && it.end <= limit && (has_peers || it.end > files.first()));
+        due.retain(|it| it.end <= limit && (has_peers || it.end > files.first()));
         due
     }
 }
@@ -90,12 +78,17 @@ impl<P: Platform> Round<'_, P> {
     pub(super) async fn can_improve(&self, offsets: &Range<u64>) -> Result<bool, TierError> {
         let Some(listed) = self.log.listed(offsets.start) else { return Ok(true) };
         let audit = self.tier.audit(self.log.object(listed), &self.log.unpaced()).await?;
+        let mut is_refused = true;
         for lost in audit.lost(offsets.clone()) {
             let mut gap = Gap::new(self.repairer, lost.clone());
-            if gap.fetch(lost.start).await.is_ok() || gap.resume_after(lost.start).await < lost.end
-            {
+            let Err(why) = gap.fetch(lost.start).await else { return Ok(true) };
+            if gap.resume_after(lost.start).await < lost.end {
                 return Ok(true);
             }
+            is_refused = is_refused && self.repairer.is_final(&lost, &why).await;
+        }
+        if is_refused {
+            self.repairer.object_refused(offsets);
         }
         Ok(audit.lost(offsets.clone()).next().is_none())
     }

@@ -54,15 +54,29 @@ impl<P: Platform> Repairer<P> {
 
     /// Adopts another replica's decision to give up `offset`, which this one cannot read. True if there is one.
     pub(crate) async fn learn_gap(self: &Rc<Self>, offset: u64) -> Result<bool, SourceError> {
-        let Some(source) = self.peers() else { return Ok(false) };
+        let Some(gap) = self.accepted_elsewhere(offset).await? else { return Ok(false) };
+        self.adopt_gap(gap).await.map_err(|error| SourceError::Unavailable(error.to_string()))?;
+        self.log.remote.iter().for_each(|remote| remote.check_again(offset));
+        Ok(true)
+    }
+
+    /// The loss at `offset` that another replica has accepted. Fails if one that may know does not respond.
+    pub(super) async fn accepted_elsewhere(
+        &self,
+        offset: u64,
+    ) -> Result<Option<Range<u64>>, SourceError> {
+        let Some(source) = self.peers() else { return Ok(None) };
         let timeout = self.log.shared.platform().clock().sleep(LEARN_TIMEOUT);
         let silent = || SourceError::Unavailable("it does not respond".to_owned());
         let accepted = before(timeout, source.accepted_loss(offset)).await.ok_or_else(silent)??;
-        let Some(gap) = accepted.filter(|gap| gap.contains(&offset)) else { return Ok(false) };
-        self.record_gap(gap).await.map_err(|error| SourceError::Unavailable(error.to_string()))?;
-        self.log.remote.iter().for_each(|remote| remote.check_again(offset));
+        Ok(accepted.filter(|gap| gap.contains(&offset)))
+    }
+
+    pub(super) async fn adopt_gap(self: &Rc<Self>, gap: Range<u64>) -> Result<(), LogError> {
+        self.record_gap(gap.clone()).await?;
+        self.log.remote.iter().for_each(|remote| remote.check_again(gap.start));
         self.start();
-        Ok(true)
+        Ok(())
     }
 
     /// True if all that the audited copy lacks of `offsets` was accepted as lost.

@@ -45,6 +45,8 @@ pub enum LossQuery {
     AcceptEach(Vec<Range<u64>>),
     /// Returns the offsets of the accepted losses, without any I/O.
     Accepted,
+    /// Records another replica's decision to give up these offsets, without verifying them.
+    Adopt(Range<u64>),
 }
 
 /// Messages that no reachable copy holds.
@@ -86,6 +88,7 @@ impl<P: Platform> Repairer<P> {
         let accepted = || self.log.gaps.repaired().into_iter().map(bare).collect();
         let (wanted, accepts) = match &query {
             LossQuery::Accepted => return Ok(accepted()),
+            LossQuery::Adopt(gap) => return self.adopt_gap(gap.clone()).await.map(|()| Vec::new()),
             _ if self.log.status.holds(Condition::DirectoryLost) => {
                 return Ok(vec![bare(end..u64::MAX)]);
             }

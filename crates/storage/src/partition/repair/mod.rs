@@ -6,6 +6,7 @@
 
 mod accepted;
 mod losses;
+mod missing;
 mod rebuild;
 mod records;
 mod rescue;
@@ -26,7 +27,7 @@ use self::state::State;
 use super::files::LogFiles;
 use crate::condition::Operation;
 use crate::notice::Notice;
-use crate::repair_source::SourceError::{Behind, Damaged};
+use crate::repair_source::SourceError::{Behind, Damaged, Deleted};
 use crate::repair_source::{RepairError, RepairSource};
 use crate::signal::{Signal, before, first_of};
 use crate::turns::Tasks;
@@ -36,6 +37,8 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// Failing repairs read the disk for at most this fraction of the time, up to the longest pause.
 const DUTY_DIVISOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(600);
+/// Attempts without disk space do no I/O, and are repeated this often.
+const SPACE_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Repairer<P: Platform> {
     log: Rc<LogFiles<P>>,
@@ -82,6 +85,11 @@ impl<P: Platform> Repairer<P> {
         self.log.shared.has_replicas() && self.peers().is_some()
     }
 
+    /// False if the coordinator has no disk space for `bytes` more.
+    fn reserve_space(&self, bytes: u64) -> bool {
+        self.log.shared.coordinator().is_none_or(|it| it.reserve_for_repair(bytes))
+    }
+
     /// True during the first attempts to repair `segment` from other replicas.
     pub(super) fn expects_repair(&self, segment: u64) -> bool {
         self.has_peers() && self.state.borrow().expects_repair(segment)
@@ -92,13 +100,14 @@ impl<P: Platform> Repairer<P> {
         if self.state.borrow_mut().awaited.take_if(|end| *end <= self.log.visible.get()).is_some() {
             self.start();
         }
-        if !self.state.borrow().is_surveyed && self.has_peers() {
-            self.state.borrow_mut().is_surveyed = true;
+        if !self.state.borrow().is_survey_started && self.has_peers() {
+            self.state.borrow_mut().is_survey_started = true;
             let this = Rc::clone(self);
             self.log.spawn(async move {
                 let _turn = this.log.shared.repair_turn().await;
                 if this.log.may_maintain() {
                     Box::pin(this.find_missing_files()).await;
+                    this.state.borrow_mut().is_surveyed = true;
                     this.learn_last_timestamp();
                     this.start();
                 }
@@ -120,8 +129,11 @@ impl<P: Platform> Repairer<P> {
     /// Reports the segments that are missing, or whose last batch is.
     pub(super) async fn find_missing_files(self: &Rc<Self>) {
         let log = &self.log;
-        for sealed in log.local_segments().await.iter().filter(|sealed| sealed.bytes.is_some()) {
-            if log.segments.borrow().facts(sealed.first_offset).is_none() {
+        for sealed in log.local_segments().await {
+            // A replica must not pass for complete while it cannot read a file.
+            if (sealed.bytes.is_some() || self.has_peers())
+                && log.segments.borrow().facts(sealed.first_offset).is_none()
+            {
                 self.report_damage(sealed.first_offset);
             }
         }
@@ -151,7 +163,11 @@ impl<P: Platform> Repairer<P> {
     /// Drops the reports about segments that were trimmed or evicted.
     pub(super) fn forget_removed(self: &Rc<Self>) {
         let first = self.log.segments.borrow().first();
-        self.state.borrow_mut().reported.retain(|segment, _| *segment >= first);
+        let dropped = self.state.borrow_mut().reported.extract_if(..first, |_, _| true).count();
+        if dropped > 0 && self.log.local_start() < first {
+            // The hole before the first file is still there.
+            self.report_damage(self.log.local_start());
+        }
         self.attempted.raise();
         if self.state.borrow().reported.is_empty() {
             self.wanted.raise();
@@ -207,7 +223,11 @@ impl<P: Platform> Repairer<P> {
                 self.state.borrow_mut().is_running = false;
                 return self.attempted.raise();
             }
+            if self.has_peers() && self.state.borrow().awaits_refusal() {
+                backoff = RETRY_MIN;
+            }
             let pause = (wasted * DUTY_DIVISOR).clamp(backoff, PAUSE_MAX);
+            let pause = if self.reserve_space(0) { pause } else { SPACE_PAUSE };
             let was_awaiting = self.state.borrow().awaited.is_some();
             let woken = first_of(self.wanted.wait(), self.log.status.refused(Operation::Maintain));
             before(clock.sleep(pause), woken).await;
@@ -221,9 +241,12 @@ impl<P: Platform> Repairer<P> {
         let log = &self.log;
         let (_turn, mut reading) = (log.shared.repair_turn().await, Duration::ZERO);
         let mut result = Box::pin(self.repair(segment, &mut reading)).await;
-        if let Err(RepairError::Source { offsets, why: why @ (Damaged | Behind) }) = &mut result
+        self.state.borrow_mut().copying = None;
+        if let Err(RepairError::Source { offsets, why: why @ (Damaged | Behind | Deleted) }) =
+            &mut result
             && offsets.end <= log.visible.get()
-            && let Some(open) = log.gaps.first_uncovered(offsets.clone())
+            && let Some(open) =
+                log.gaps.first_uncovered(offsets.end - self.retained(offsets.clone())..offsets.end)
         {
             match Box::pin(self.learn_gap(open.start)).await {
                 // The next attempt looks for further damage.

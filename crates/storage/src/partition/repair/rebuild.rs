@@ -1,5 +1,6 @@
 //! Builds a new file from a segment's sound batches and fetched ones, and puts it in the segment's place.
 
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use corelog_format::gap_file_name;
 use corelog_format::tier::{Summary, Walk};
-use corelog_io::{Clock, File, IoError, Open, Platform, align_down, align_up};
+use corelog_io::{Clock, File, IoError, IoOp, Open, Platform, align_down, align_up};
 
 use super::Repairer;
 use super::source::Gap;
@@ -35,12 +36,17 @@ impl<P: Platform> Repairer<P> {
         let clock = log.shared.platform().clock();
         if log.segment_of(segment) != Some(segment) {
             return Ok(());
+        } else if !self.reserve_space(0) {
+            return Err(RepairError::Postponed);
         }
         let (began_us, (offsets, bytes)) = (clock.now_us(), log.extent_of(segment));
         let audit = log.audit_twice(IoClass::Repair, (offsets.clone(), bytes)).await?;
         *reading = Duration::from_micros(clock.now_us().saturating_sub(began_us));
         let lost = audit.lost(offsets.clone()).min_by_key(|lost| log.gaps.covers(lost));
         let Some(lost) = lost else { return Ok(()) };
+        let unaccepted = audit.lost(offsets.clone()).filter(|lost| !log.gaps.covers(lost));
+        let missing = unaccepted.map(|lost| self.retained(lost)).sum();
+        self.state.borrow_mut().audited(segment, missing);
         // Nothing is sealed or copied in vain. This also waits for the bucket's segments to be known.
         match Gap::new(self, lost.clone()).fetch(lost.start).await {
             // Later missing files may have sound copies.
@@ -71,6 +77,7 @@ impl<P: Platform> Repairer<P> {
             let unwanted = log.beyond_local_retention(u64::MAX);
             if audit.runs.is_empty() && unwanted.is_some_and(|below| next < below) {
                 // It would be evicted at once.
+                self.report_damage(next);
                 return result.and(Err(RepairError::Postponed));
             }
             let sound_end = audit.runs.last().map_or(next + 1, |last| last.offsets.end);
@@ -120,7 +127,8 @@ impl<P: Platform> Repairer<P> {
         drop(marker);
         let walk = Walk::new(log.place.partition_id, offsets.clone(), 0..u64::MAX, Vec::new());
         let (file, summary) = (log.shared.scheduled(IoClass::Repair, file), Summary::new(walk));
-        let output = Output { repairer: self, log, file, summary, unwritten: Vec::new() };
+        let output =
+            Output { repairer: self, log, file, summary, unwritten: Vec::new(), reserved: 0 };
         let built = output.build(offsets.clone(), audit).await;
         let marker = log.marks.take().await.ok_or(RepairError::Postponed)?;
         let is_held = log.is_pinned() || Arc::strong_count(&self.holds) > 1;
@@ -175,12 +183,15 @@ struct Output<'a, P: Platform> {
     file: Scheduled<P>,
     summary: Summary,
     unwritten: Vec<u8>,
+    /// The length for which it has disk space.
+    reserved: u64,
 }
 
 impl<P: Platform> Output<'_, P> {
     async fn build(mut self, offsets: Range<u64>, audit: &Audit) -> Result<Summary, RepairError> {
         let (log, mut next) = (self.log, offsets.start);
         if audit.bytes > 0 {
+            self.reserve_space(audit.bytes)?;
             self.file.allocate(align_up(audit.bytes)).await?;
         }
         for run in &audit.runs {
@@ -200,10 +211,11 @@ impl<P: Platform> Output<'_, P> {
             if is_bounded { u64::MAX } else { log.config.segment_bytes.max(audit.bytes) };
         let end = match self.fetch(next..offsets.end, bytes_max).await {
             // The rest stays a hole.
-            Err(RepairError::Source { .. })
-                if self.repairer.has_peers()
-                    && self.summary.sound_end() > next
-                    && offsets.end <= log.visible.get() =>
+            Err(
+                RepairError::Source { .. } | RepairError::Io(IoError { op: IoOp::Allocate, .. }),
+            ) if self.repairer.has_peers()
+                && self.summary.sound_end() > next
+                && offsets.end <= log.visible.get() =>
             {
                 self.summary.sound_end()
             }
@@ -231,7 +243,9 @@ impl<P: Platform> Output<'_, P> {
                 if header.base_offset != next {
                     return Err(failed(Diverged));
                 }
+                self.reserve_space(self.summary.bytes + batch.len() as u64)?;
                 self.push(&batch).await?;
+                self.repairer.state.borrow_mut().copied(header.message_count.into());
                 next = offsets_of(&header).end;
                 if self.summary.bytes >= bytes_max {
                     return Ok(next);
@@ -239,6 +253,15 @@ impl<P: Platform> Output<'_, P> {
             }
         }
         Ok(next)
+    }
+
+    fn reserve_space(&mut self, len: u64) -> Result<(), IoError> {
+        if len > self.reserved && !self.repairer.reserve_space(len - self.reserved) {
+            let full = ErrorKind::StorageFull.into();
+            return Err(IoError::new(IoOp::Allocate, &self.log.place.dir, full));
+        }
+        self.reserved = self.reserved.max(len);
+        Ok(())
     }
 
     async fn push(&mut self, bytes: &[u8]) -> Result<(), IoError> {

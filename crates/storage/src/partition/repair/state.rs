@@ -1,6 +1,7 @@
 //! The decisions of repair: which segment is next, and which failures are reported. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::rc::Rc;
 
 use crate::repair_source::RepairError;
@@ -8,6 +9,8 @@ use crate::repair_source::SourceError::{Behind, Unavailable};
 
 /// Other replicas start, and learn of a commit, a little later. They get this many attempts: about 4 s.
 const QUIET_FAILURES: u32 = 4;
+/// No replica has a batch if all refuse it this often in a row. One refusal may hide a read that timed out.
+const REFUSALS: u32 = 2;
 
 #[derive(Default)]
 pub(super) struct State {
@@ -20,8 +23,13 @@ pub(super) struct State {
     pub(super) accepted_objects: BTreeSet<u64>,
     /// The task that repairs is running.
     pub(super) is_running: bool,
-    /// A replica's segments were searched for holes.
+    /// The search of a replica's segments for holes has begun, and has ended.
+    pub(super) is_survey_started: bool,
     pub(super) is_surveyed: bool,
+    /// The running repair's segment, and the messages that it has yet to copy. It can outlast its report.
+    pub(super) copying: Option<(u64, u64)>,
+    /// For the first offset and the end of a damaged object, how often no replica could improve it.
+    pub(super) object_refusals: BTreeMap<(u64, u64), u32>,
     /// A repair waits until the visible end reaches this offset.
     pub(super) awaited: Option<u64>,
 }
@@ -35,9 +43,50 @@ pub(super) struct Report {
     is_postponed: bool,
     /// Failed attempts at visible offsets.
     failures: u32,
+    /// Consecutive attempts in which every source responded, and none had the batches.
+    refusals: u32,
+    /// The messages that the last audit found missing.
+    missing: Option<u64>,
+}
+
+impl Report {
+    /// Another copy may still supply its batches.
+    fn is_obtainable(&self) -> bool {
+        self.counted.is_some() && self.refusals < REFUSALS
+    }
 }
 
 impl State {
+    /// The repair of `segment` has found that it lacks this many messages.
+    pub(super) fn audited(&mut self, segment: u64, missing: u64) {
+        if let Some(report) = self.reported.get_mut(&segment).filter(|it| it.is_obtainable()) {
+            (report.missing, self.copying) = (Some(missing), Some((segment, missing)));
+        }
+    }
+
+    /// The last message counts until its file is installed.
+    pub(super) fn copied(&mut self, messages: u64) {
+        if let Some((_, left @ 1..)) = &mut self.copying {
+            *left = left.saturating_sub(messages).max(1);
+        }
+    }
+
+    /// How many of the `messages` of `segment` wait for a repair, apart from the running one.
+    pub(super) fn missing(&self, segment: u64, messages: u64) -> u64 {
+        let is_running = self.copying.is_some_and(|it| it.0 == segment);
+        let waiting = self.reported.get(&segment).filter(|it| it.is_obtainable() && !is_running);
+        waiting.map_or(0, |it| it.missing.unwrap_or(messages).min(messages))
+    }
+
+    /// True if the next attempt may show that no replica has a segment's batches.
+    pub(super) fn awaits_refusal(&self) -> bool {
+        self.reported.values().any(|it| it.is_obtainable() && it.refusals > 0)
+    }
+
+    pub(super) fn is_object_obtainable(&self, offsets: &Range<u64>) -> bool {
+        self.object_refusals.get(&(offsets.start, offsets.end)).is_none_or(|it| *it < REFUSALS)
+    }
+
     /// True if the report is new.
     pub(super) fn report(&mut self, segment: u64, counted: Rc<()>) -> bool {
         let is_new = !self.reported.contains_key(&segment);
@@ -96,6 +145,11 @@ impl State {
             }
             _ => report.is_postponed,
         };
+        if report.is_obtainable() {
+            let is_refused =
+                matches!(error, RepairError::Source { why, .. } if !matches!(why, Unavailable(_)));
+            report.refusals = if is_refused { report.refusals + 1 } else { 0 };
+        }
         report.failures = report.failures.saturating_add(1);
         !is_expected && !is_accepted
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_io::Clock;
-use corelog_storage::{LogError, PollError, RepairSource, SourceError};
+use corelog_storage::{AcceptedLoss, Condition, LogError, PollError, RepairSource, SourceError};
 
 use super::*;
 
@@ -17,6 +17,11 @@ impl<F: Fn(u64) -> Option<SourceError> + Send + Sync + 'static> RepairSource for
     fn read(&self, offset: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
         let batch = || Ok(stamped(0, offset - offset % EACH));
         Box::pin(std::future::ready(self.0(offset).map_or_else(batch, Err)))
+    }
+
+    fn accepted_loss(&self, offset: u64) -> AcceptedLoss {
+        let failure = self.0(offset).filter(|why| matches!(why, SourceError::Unavailable(_)));
+        Box::pin(std::future::ready(failure.map_or(Ok(None), Err)))
     }
 }
 
@@ -142,5 +147,32 @@ fn a_hidden_hole_is_filled_soon_after_it_becomes_visible_and_without_errors() {
         committed.set(()).unwrap();
         wait(&sim, 2).await;
         assert_eq!((log.stats().repaired_segments, log.stats().repair_errors), (1, 0));
+    });
+}
+
+#[test]
+fn a_replica_is_refilling_while_another_may_hold_what_it_lacks() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = expect(&open_replica(&sim).await.0, 0, 30).await;
+        let state = || (log.condition(), log.stats().missing_messages);
+        let refuse_from = |first, why: SourceError| {
+            let peer = Peer(move |offset| match offset {
+                0..4 => Some(SourceError::Deleted),
+                _ => (offset >= first).then(|| why.clone()),
+            });
+            log.set_repair_source(Some(Arc::new(peer)));
+        };
+        log.set_visible(30);
+        log.set_start(4);
+        refuse_from(20, SourceError::Unavailable("down".to_owned()));
+        assert_eq!(state(), (Condition::Refilling, 26));
+        wait(&sim, 60).await;
+        assert_eq!(state(), (Condition::Refilling, 10));
+        extend(&log, 0, 32).await;
+        refuse_from(26, SourceError::Damaged);
+        wait(&sim, 10).await;
+        assert_eq!(state(), (Condition::Serving, 0));
+        assert_eq!(holes(&log).await.last(), Some(&(26, 30)));
     });
 }

@@ -86,6 +86,7 @@ impl World {
         };
         match condition {
             Condition::Reconciling | Condition::Starting | Condition::Closed => {}
+            Condition::Refilling => unreachable!("it needs a replica; `replica/holes.rs` has it"),
             Condition::Serving => node = self.start().await,
             Condition::NoStore => node.log = crate::common::open(self.sim.platform(), config).await,
             Condition::Stopping => {
@@ -223,6 +224,9 @@ fn every_operation_follows_the_table_in_every_condition() {
     let mut wrong = Vec::new();
     for (position, &condition) in Condition::ALL.iter().enumerate() {
         assert_eq!(condition as usize, position);
+        if condition == Condition::Refilling {
+            continue;
+        }
         for operation in
             [Append, Poll, Fetch, LongRead, ConfirmLoss, AcceptLoss, Trim, Maintain, Backup]
         {

@@ -98,6 +98,24 @@ fn holes_reach_the_bucket_even_if_their_source_comes_late() {
 }
 
 #[test]
+fn evicted_holes_count_as_missing_until_the_source_has_responded() {
+    let world = World::new();
+    world.sim.run(async {
+        let mut node = start(&world).await;
+        let down = Peer(|_| Some(SourceError::Unavailable("down".to_owned())));
+        node.log.set_repair_source(Some(Arc::new(down)));
+        node.log = expect(&node.log, 0, 12).await;
+        segments(&world, &node, &[14]).await;
+        world.sleep(120).await;
+        assert_eq!((logs(&world.sim), node.log.stats().missing_messages), (vec![14], 12));
+        let damaged = Peer(|offset| (offset < 2).then_some(SourceError::Damaged));
+        node.log.set_repair_source(Some(Arc::new(damaged)));
+        world.sleep(120).await;
+        assert_eq!((holes(&node.log).await, node.log.stats().missing_messages), (vec![(0, 2)], 0));
+    });
+}
+
+#[test]
 fn uploads_continue_after_local_files_were_lost() {
     for lost in ["/manifest", "manifest", ".log", ""] {
         for (mut world, expected) in [
