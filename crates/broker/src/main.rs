@@ -84,7 +84,9 @@ fn printable(text: &dyn std::fmt::Display) -> String {
 
 fn rebuild(data: &Path, config: TopicConfig) -> Result<(), Box<dyn std::error::Error>> {
     if corelog_cluster::is_member(data) {
-        return Err("this directory belongs to a cluster; replace the node instead".into());
+        let why = "this directory belongs to a cluster, whose leader restores the catalog; mount any \
+                   missing volume and start the node, or else replace the node or restore a backup";
+        return Err(why.into());
     }
     let rebuilt = rebuild_catalog(data, config)?;
     for AdoptedTopic { stream, topic, missing, .. } in &rebuilt.topics {

@@ -18,6 +18,8 @@ use crate::{Addresses, Member, Role, Status, monitor, moves};
 const STEP_TIME: Duration = Duration::from_secs(5);
 /// A learner becomes a voter when it lacks no more entries than this.
 const CAUGHT_UP: u64 = 1000;
+/// A learner that receives nothing for this long is stuck. Creating its partitions can take minutes.
+const STALL: Duration = Duration::from_secs(180);
 
 /// The other result is a refusal.
 type Attempt = Result<Step, String>;
@@ -75,7 +77,7 @@ fn force_init(node: &Running, status: &Status) -> Attempt {
         return Ok(Step::Done(status.clone()));
     } else if !is_alone && has_leader {
         return Err("the cluster has a leader; use `remove` or `replace`".to_owned());
-    } else if !is_alone && node.may_vote() {
+    } else if !is_alone && node.began.elapsed() >= node.shared.options.election_timeout {
         if !is_suspect && (node.store.is_receiving() || status.members.is_empty()) {
             return Err("this node has not caught up from a snapshot; choose another".to_owned());
         }
@@ -88,10 +90,7 @@ fn force_init(node: &Running, status: &Status) -> Attempt {
 /// Makes this node one of `cluster`, unless that would destroy anything.
 pub(crate) async fn join(node: &Running, cluster: u128) -> Reply {
     let _joining = node.joining.lock().await;
-    let (id, own) = {
-        let state = node.store.state();
-        (state.own.id, state.own.cluster)
-    };
+    let (own, id) = node.store.identity();
     let catalog = &node.store.catalog;
     let joined = match own {
         Some(own) if own == cluster => Ok(()),
@@ -155,10 +154,7 @@ async fn change(node: &Running, status: &Status, action: Action, is_repeated: bo
         match member {
             Some(member) if member.addresses == *addresses => {
                 if member.role == Role::Learner && !has_caught_up(node, member) {
-                    return Ok(match member.is_silent {
-                        true => Step::Blocked(format!("node {id} does not answer")),
-                        false => Step::Progress(format!("node {id} is catching up")),
-                    });
+                    return Ok(catching_up(node, member));
                 }
             }
             Some(member)
@@ -254,12 +250,25 @@ async fn change_voters(
             false => Step::Blocked("the change is not committed yet".to_owned()),
         });
     }
-    let answering =
-        status.members.iter().filter(|it| voters.contains(&it.id) && !it.is_silent).count();
+    let answering = || status.members.iter().filter(|it| voters.contains(&it.id) && !it.is_silent);
+    // A running node leaves only if its successor and a majority have all messages.
+    let is_copy = |it: &&Member| {
+        it.missing_messages == 0
+            && it.lag <= Some(CAUGHT_UP)
+            && !node.store.peers.is_exhausted(it.id)
+    };
+    let has_copies = 2 * answering().filter(is_copy).count() > voters.len();
+    let lacking = answering().find(|it| !is_copy(it) && (!has_copies || new == Some(it.id)));
     if voters.is_empty() {
         return Err("the last voter cannot be removed".to_owned());
-    } else if 2 * answering <= voters.len() {
+    } else if 2 * answering().count() <= voters.len() {
         return Ok(Step::Blocked("a majority of the remaining voters is unreachable".to_owned()));
+    } else if let Some(Member { id, .. }) = lacking
+        && old.iter().any(|it| !it.is_silent)
+    {
+        return Ok(Step::Blocked(format!(
+            "node {id} lacks messages; repeat this once it is ready"
+        )));
     } else if !voters.contains(&status.id) && monitor::hand_over(node, "it is being removed").await
     {
         return Ok(Step::Blocked("the leader is handing over".to_owned()));
@@ -290,13 +299,25 @@ async fn introduce(node: &Running, from: u64, peer: String) -> io::Result<(u64, 
     }
 }
 
+fn catching_up(node: &Running, &Member { id, is_silent, .. }: &Member) -> Step {
+    let peers = &node.store.peers;
+    match peers.progress(id) {
+        _ if is_silent => Step::Blocked(format!("node {id} does not answer")),
+        Some((progress, advanced)) if peers.is_full(id) || advanced.elapsed() > STALL => {
+            let why = progress.problem.unwrap_or_else(|| "see the leader's log".to_owned());
+            Step::Blocked(format!(
+                "node {id} cannot catch up ({why}). Fix that and repeat the command, or run `remove {id}`"
+            ))
+        }
+        _ => Step::Progress(format!("node {id} is catching up")),
+    }
+}
+
 fn has_caught_up(node: &Running, learner: &Member) -> bool {
     let metrics = node.raft.metrics();
-    let has_log = metrics
-        .borrow_watched()
-        .replication
-        .as_ref()
-        .is_some_and(|all| matches!(all.get(&learner.id), Some(Some(_))));
+    let matched =
+        metrics.borrow_watched().replication.as_ref().and_then(|it| *it.get(&learner.id)?);
+    let has_log = matched.is_some() && !node.store.peers.is_exhausted(learner.id);
     let keeps_up =
         learner.lag == Some(0) || node.store.peers.report(learner.id).is_none_or(|it| it.is_fit);
     has_log && keeps_up && !learner.is_silent && learner.lag.is_some_and(|lag| lag <= CAUGHT_UP)

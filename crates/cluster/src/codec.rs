@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use openraft::type_config::alias::StoredMembershipOf;
 use openraft::{EntryPayload, Membership};
@@ -72,103 +72,26 @@ pub(crate) mod trailing {
     }
 }
 
-impl Codec for () {
-    type Form = ();
+/// Implements [`Codec`] for each type, from the two conversions.
+macro_rules! codecs {
+    ($(for<$($param:ident),*> $type:ty as $form:ty { $value:pat => $to:expr; $coded:pat => $from:expr; })*) => {$(
+        impl<$($param: Codec),*> Codec for $type {
+            type Form = $form;
 
-    fn to_form(&self) {}
+            fn to_form(&self) -> $form {
+                let $value = self;
+                $to
+            }
 
-    fn from_form((): ()) {}
-}
-
-impl<T: Codec> Codec for Option<T> {
-    type Form = Option<T::Form>;
-
-    fn to_form(&self) -> Self::Form {
-        self.as_ref().map(T::to_form)
-    }
-
-    fn from_form(form: Self::Form) -> Self {
-        form.map(T::from_form)
-    }
-}
-
-impl<T: Codec, E: Codec> Codec for Result<T, E> {
-    type Form = Result<T::Form, E::Form>;
-
-    fn to_form(&self) -> Self::Form {
-        self.as_ref().map(T::to_form).map_err(E::to_form)
-    }
-
-    fn from_form(form: Self::Form) -> Self {
-        form.map(T::from_form).map_err(E::from_form)
-    }
+            fn from_form($coded: $form) -> Self {
+                $from
+            }
+        }
+    )*};
 }
 
 type MaybeLogId = Coded<Option<LogId>>;
-
-impl Codec for LogId {
-    type Form = (u64, u64, u64);
-
-    fn to_form(&self) -> Self::Form {
-        (self.leader_id.term, self.leader_id.node_id, self.index)
-    }
-
-    fn from_form((term, node_id, index): Self::Form) -> Self {
-        LogId::new(LeaderId { term, node_id }, index)
-    }
-}
-
-impl Codec for Vote {
-    type Form = (u64, u64, bool);
-
-    fn to_form(&self) -> Self::Form {
-        (self.leader_id.term, self.leader_id.node_id, self.committed)
-    }
-
-    fn from_form((term, node_id, committed): Self::Form) -> Self {
-        Vote { leader_id: LeaderId { term, node_id }, committed }
-    }
-}
-
 type Members = Membership<u64, Addresses>;
-
-impl Codec for Members {
-    type Form = (Vec<BTreeSet<u64>>, BTreeMap<u64, Addresses>);
-
-    fn to_form(&self) -> Self::Form {
-        (
-            self.get_joint_config().clone(),
-            self.nodes().map(|(id, node)| (*id, node.clone())).collect(),
-        )
-    }
-
-    fn from_form((voters, nodes): Self::Form) -> Self {
-        // Only the empty membership of a new node is refused.
-        Membership::new(voters, nodes).unwrap_or_default()
-    }
-}
-
-impl Codec for Meta {
-    /// The string is reserved, and empty.
-    type Form = (MaybeLogId, MaybeLogId, Coded<Members>, String);
-
-    fn to_form(&self) -> Self::Form {
-        let members = &self.last_membership;
-        (
-            Coded(self.last_log_id),
-            Coded(*members.log_id()),
-            Coded(members.membership().clone()),
-            String::new(),
-        )
-    }
-
-    fn from_form((last, changed, members, _): Self::Form) -> Self {
-        Meta {
-            last_log_id: last.0,
-            last_membership: StoredMembershipOf::<Types>::new(changed.0, members.0),
-        }
-    }
-}
 
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Payload {
@@ -177,102 +100,10 @@ pub(crate) enum Payload {
     Members(Coded<Members>),
 }
 
-impl Codec for Entry {
-    type Form = (Coded<LogId>, Payload);
-
-    fn to_form(&self) -> Self::Form {
-        let payload = match self.payload.clone() {
-            EntryPayload::Blank => Payload::Blank,
-            EntryPayload::Normal(command) => Payload::Command(command),
-            EntryPayload::Membership(members) => Payload::Members(Coded(members)),
-        };
-        (Coded(self.log_id), payload)
-    }
-
-    fn from_form((Coded(log_id), payload): Self::Form) -> Self {
-        let payload = match payload {
-            Payload::Blank => EntryPayload::Blank,
-            Payload::Command(command) => EntryPayload::Normal(command),
-            Payload::Members(members) => EntryPayload::Membership(members.0),
-        };
-        Entry { log_id, payload }
-    }
-}
-
-impl Codec for AppendEntriesRequest<Types> {
-    type Form = (Coded<Vote>, MaybeLogId, Vec<<Entry as Codec>::Form>, MaybeLogId);
-
-    fn to_form(&self) -> Self::Form {
-        let entries = self.entries.iter().map(Entry::to_form).collect();
-        (Coded(self.vote), Coded(self.prev_log_id), entries, Coded(self.leader_commit))
-    }
-
-    fn from_form(
-        (Coded(vote), Coded(prev_log_id), entries, Coded(leader_commit)): Self::Form,
-    ) -> Self {
-        let entries = entries.into_iter().map(Entry::from_form).collect();
-        AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }
-    }
-}
-
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AppendRejection {
     Conflict(Coded<LogId>),
     HigherVote(Coded<Vote>),
-}
-
-impl Codec for StreamAppendError<Types> {
-    type Form = AppendRejection;
-
-    fn to_form(&self) -> Self::Form {
-        match *self {
-            Self::Conflict(at) => AppendRejection::Conflict(Coded(at)),
-            Self::HigherVote(vote) => AppendRejection::HigherVote(Coded(vote)),
-        }
-    }
-
-    fn from_form(form: Self::Form) -> Self {
-        match form {
-            AppendRejection::Conflict(at) => Self::Conflict(at.0),
-            AppendRejection::HigherVote(vote) => Self::HigherVote(vote.0),
-        }
-    }
-}
-
-impl Codec for VoteRequest<Types> {
-    type Form = (Coded<Vote>, MaybeLogId, bool);
-
-    fn to_form(&self) -> Self::Form {
-        (Coded(self.vote), Coded(self.last_log_id), self.leadership_transfer)
-    }
-
-    fn from_form((Coded(vote), Coded(last_log_id), leadership_transfer): Self::Form) -> Self {
-        VoteRequest { vote, last_log_id, leadership_transfer }
-    }
-}
-
-impl Codec for VoteResponse<Types> {
-    type Form = (Coded<Vote>, bool, MaybeLogId);
-
-    fn to_form(&self) -> Self::Form {
-        (Coded(self.vote), self.vote_granted, Coded(self.last_log_id))
-    }
-
-    fn from_form((Coded(vote), vote_granted, Coded(last_log_id)): Self::Form) -> Self {
-        VoteResponse { vote, vote_granted, last_log_id }
-    }
-}
-
-impl Codec for TransferLeaderRequest<Types> {
-    type Form = (Coded<Vote>, u64, MaybeLogId);
-
-    fn to_form(&self) -> Self::Form {
-        (Coded(*self.from_leader()), *self.to_node_id(), Coded(self.last_log_id().copied()))
-    }
-
-    fn from_form((from, to, last): Self::Form) -> Self {
-        TransferLeaderRequest::new(from.0, to, last.0)
-    }
 }
 
 /// Each has the expected value, then the actual one.
@@ -282,28 +113,90 @@ pub(crate) enum TransferRejection {
     Log(MaybeLogId, MaybeLogId),
 }
 
-impl Codec for TransferLeaderError<Types> {
-    type Form = TransferRejection;
-
-    fn to_form(&self) -> Self::Form {
-        match *self {
-            Self::VoteChanged { expected, actual } => {
-                TransferRejection::Vote(Coded(expected), Coded(actual))
-            }
-            Self::LogNotFlushed { expected, actual } => {
-                TransferRejection::Log(Coded(expected), Coded(actual))
-            }
-        }
+codecs! {
+    for<> () as () { () => (); () => (); }
+    for<T> Option<T> as Option<T::Form> {
+        it => it.as_ref().map(T::to_form);
+        form => form.map(T::from_form);
     }
-
-    fn from_form(form: Self::Form) -> Self {
-        match form {
-            TransferRejection::Vote(Coded(expected), Coded(actual)) => {
-                Self::VoteChanged { expected, actual }
-            }
-            TransferRejection::Log(Coded(expected), Coded(actual)) => {
-                Self::LogNotFlushed { expected, actual }
-            }
-        }
+    for<T, E> Result<T, E> as Result<T::Form, E::Form> {
+        it => it.as_ref().map(T::to_form).map_err(E::to_form);
+        form => form.map(T::from_form).map_err(E::from_form);
+    }
+    for<> LogId as (u64, u64, u64) {
+        it => (it.leader_id.term, it.leader_id.node_id, it.index);
+        (term, node_id, index) => LogId::new(LeaderId { term, node_id }, index);
+    }
+    for<> Vote as (u64, u64, bool) {
+        it => (it.leader_id.term, it.leader_id.node_id, it.committed);
+        (term, node_id, committed) => Vote { leader_id: LeaderId { term, node_id }, committed };
+    }
+    for<> Members as (Vec<BTreeSet<u64>>, BTreeMap<u64, Addresses>) {
+        it => (it.get_joint_config().clone(), it.nodes().map(|(id, at)| (*id, at.clone())).collect());
+        // Only the empty membership of a new node is refused.
+        (voters, nodes) => Membership::new(voters, nodes).unwrap_or_default();
+    }
+    // The string is reserved, and empty.
+    for<> Meta as (MaybeLogId, MaybeLogId, Coded<Members>, String) {
+        Meta { last_log_id: last, last_membership: it } =>
+            (Coded(*last), Coded(*it.log_id()), Coded(it.membership().clone()), String::new());
+        (Coded(last_log_id), Coded(changed), Coded(members), _) =>
+            Meta { last_log_id, last_membership: StoredMembershipOf::<Types>::new(changed, members) };
+    }
+    for<> Entry as (Coded<LogId>, Payload) {
+        it => (Coded(it.log_id), match it.payload.clone() {
+            EntryPayload::Blank => Payload::Blank,
+            EntryPayload::Normal(command) => Payload::Command(command),
+            EntryPayload::Membership(members) => Payload::Members(Coded(members)),
+        });
+        (Coded(log_id), payload) => Entry { log_id, payload: match payload {
+            Payload::Blank => EntryPayload::Blank,
+            Payload::Command(command) => EntryPayload::Normal(command),
+            Payload::Members(members) => EntryPayload::Membership(members.0),
+        }};
+    }
+    for<> AppendEntriesRequest<Types> as (Coded<Vote>, MaybeLogId, Vec<<Entry as Codec>::Form>, MaybeLogId) {
+        it => {
+            let entries = it.entries.iter().map(Entry::to_form).collect();
+            (Coded(it.vote), Coded(it.prev_log_id), entries, Coded(it.leader_commit))
+        };
+        (Coded(vote), Coded(prev_log_id), entries, Coded(leader_commit)) => {
+            let entries = entries.into_iter().map(Entry::from_form).collect();
+            AppendEntriesRequest { vote, prev_log_id, entries, leader_commit }
+        };
+    }
+    for<> AppendError<Types> as AppendRejection {
+        it => match *it {
+            Self::Conflict { log_id, hint: _ } => AppendRejection::Conflict(Coded(log_id)),
+            Self::HigherVote(vote) => AppendRejection::HigherVote(Coded(vote)),
+        };
+        form => match form {
+            AppendRejection::Conflict(Coded(log_id)) => Self::Conflict { log_id, hint: None },
+            AppendRejection::HigherVote(Coded(vote)) => Self::HigherVote(vote),
+        };
+    }
+    // The form does not name the leader that authorised a transfer, so the voter fills that in.
+    for<> VoteRequest<Types> as (Coded<Vote>, MaybeLogId, bool) {
+        it => (Coded(it.vote), Coded(it.last_log_id), it.leadership_transfer_from.is_some());
+        (Coded(vote), Coded(last_log_id), is_transfer) =>
+            VoteRequest { vote, last_log_id, leadership_transfer_from: is_transfer.then_some(vote) };
+    }
+    for<> VoteResponse<Types> as (Coded<Vote>, bool, MaybeLogId) {
+        it => (Coded(it.vote), it.vote_granted, Coded(it.last_log_id));
+        (vote, is_granted, last) => VoteResponse::new(vote.0, last.0, is_granted);
+    }
+    for<> TransferLeaderRequest<Types> as (Coded<Vote>, u64, MaybeLogId) {
+        it => (Coded(*it.from_leader()), *it.to_node_id(), Coded(it.last_log_id().copied()));
+        (from, to, last) => TransferLeaderRequest::new(from.0, to, last.0);
+    }
+    for<> TransferLeaderError<Types> as TransferRejection {
+        it => match *it {
+            Self::VoteChanged { expected, actual } => TransferRejection::Vote(Coded(expected), Coded(actual)),
+            Self::LogNotFlushed { expected, actual } => TransferRejection::Log(Coded(expected), Coded(actual)),
+        };
+        form => match form {
+            TransferRejection::Vote(Coded(expected), Coded(actual)) => Self::VoteChanged { expected, actual },
+            TransferRejection::Log(Coded(expected), Coded(actual)) => Self::LogNotFlushed { expected, actual },
+        };
     }
 }

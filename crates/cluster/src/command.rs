@@ -47,42 +47,35 @@ pub fn administer(
                     && matches!(action, Action::Upgrade | Action::Amend(_))
                     && levels_at(&address).is_ok_and(|levels| levels.supported == 1) =>
             {
-                return Err(failed(
-                    &address,
-                    "this node runs an older release; upgrade it first".to_owned(),
-                ));
+                let why = "this node runs an older release; upgrade it first";
+                return Err(failed(&address, why.to_owned()));
             }
             Ok(_) => return Err(failed(&address, unexpected().to_string())),
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && address == node => {
-                return Err(failed(&address, error.to_string()));
-            }
             Err(error)
-                if error.kind() == io::ErrorKind::PermissionDenied && *action != Action::Status =>
+                if error.kind() == io::ErrorKind::PermissionDenied
+                    && (address == node || *action != Action::Status) =>
             {
                 return Err(failed(&address, error.to_string()));
             }
             // A node closes its connections when it is initialised.
             Err(error) if was_reached || (*action == Action::Init && is_cut_off(&error)) => {
-                let why = format!(
-                    "cannot reach {}: {error}",
-                    std::mem::replace(&mut address, node.to_owned())
-                );
-                Step::Blocked(why)
+                let tried = std::mem::replace(&mut address, node.to_owned());
+                Step::Blocked(format!("cannot reach {tried}: {error}"))
             }
             Err(error) => {
-                return Err(failed(
-                    node,
-                    format!("no node answers on this cluster port ({error})"),
-                ));
+                let why = format!("no node answers on this cluster port ({error})");
+                return Err(failed(node, why));
             }
         };
         was_reached = true;
         let why = match step {
-            Step::Done(status) => {
-                return Ok(Status {
-                    level: levels_at(&address).map_or(0, |it| it.current),
-                    ..status
-                });
+            Step::Done(mut status) => {
+                let levels = levels_at(&address).unwrap_or_default();
+                let missing = levels.missing_messages.unwrap_or_default();
+                for member in &mut status.members {
+                    member.missing_messages = missing.get(&member.id).copied().unwrap_or(0);
+                }
+                return Ok(Status { level: levels.current, ..status });
             }
             // It has taken the address of a leader that is gone.
             Step::Outside(_) if address != node => {

@@ -1,17 +1,22 @@
 //! What the engine asks of the node: to decide on retention, and for other copies of damaged batches.
 
+use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use corelog::PartitionId;
 use corelog::repair::{AcceptedLoss, RepairSource, SourceError};
 use corelog::replication::Coordinator;
+use futures_util::future::join_all;
+use tokio::task::JoinSet;
 
 use crate::entry::Life;
 use crate::net::peers::Query;
 use crate::shared::{Running, Shared};
-use crate::store::whole_batches;
+use crate::store::{retry, whole_batches};
 use crate::sync::lock;
 
 /// A follower applies an entry a little after the leader, so a read waits this long for one that is behind.
@@ -32,20 +37,15 @@ impl Coordinator for NodeCoordinator {
     fn repair_source(&self, incarnation: u64) -> Arc<dyn RepairSource> {
         Arc::new(PeerCopies { shared: self.0.clone(), incarnation })
     }
+
+    fn reserve_for_repair(&self, bytes: u64) -> bool {
+        self.0.upgrade().is_none_or(|shared| shared.space.admit_repair(bytes))
+    }
 }
 
 struct PeerCopies {
     shared: Weak<Shared>,
     incarnation: u64,
-}
-
-/// Ends a read that the engine has given up.
-struct Abort(tokio::task::AbortHandle);
-
-impl Drop for Abort {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
 }
 
 impl PeerCopies {
@@ -59,13 +59,15 @@ impl PeerCopies {
         Box::pin(async move {
             let paused = || SourceError::Unavailable("this node is not replicating".to_owned());
             let node = node.ok_or_else(paused)?;
-            let task = node.runtime.clone().spawn(async move {
+            // Dropping the set ends a read that the engine has given up.
+            let (mut task, runtime) = (JoinSet::new(), node.runtime.clone());
+            let work = async move {
                 let life =
-                    node.store.lives().into_iter().find(|life| life.incarnation() == incarnation);
+                    node.store.lives().into_iter().find(|it| it.incarnation() == incarnation);
                 work(node, life.ok_or(SourceError::Deleted)?).await
-            });
-            let _abort = Abort(task.abort_handle());
-            task.await.map_err(|_| paused())?
+            };
+            task.spawn_on(work, &runtime);
+            task.join_next().await.and_then(Result::ok).ok_or_else(paused)?
         })
     }
 }
@@ -76,9 +78,13 @@ impl RepairSource for PeerCopies {
     }
 
     fn accepted_loss(&self, offset: u64) -> AcceptedLoss {
-        self.spawn(
-            move |node, life| async move { node.store.peers.accepted_loss(life, offset).await },
-        )
+        self.spawn(move |node, life| async move {
+            // Otherwise a member that it does not know yet may have the messages.
+            if node.store.is_receiving() || node.shared.status().members.is_empty() {
+                return Err(SourceError::Unavailable("this node is catching up".to_owned()));
+            }
+            node.store.peers.accepted_loss(life, offset).await
+        })
     }
 }
 
@@ -105,4 +111,25 @@ async fn read(node: &Running, life: Life, offset: u64) -> Result<Bytes, SourceEr
         }
         tokio::time::sleep(APPLY_TIME / 10).await;
     }
+}
+
+pub(crate) async fn replicate_loss(
+    node: Arc<Running>,
+    id: PartitionId,
+    offsets: Range<u64>,
+) -> io::Result<()> {
+    let (store, status, log) = (&node.store, node.shared.status(), node.store.client.log(id));
+    let Some(incarnation) = store.catalog.incarnation(id) else { return Ok(()) };
+    let mut gaps = retry(|| log.accepted_losses()).await.map_err(io::Error::other)?;
+    gaps.retain(|gap| gap.start < offsets.end && offsets.start < gap.end);
+    let peers: Vec<u64> = status.voters().map(|it| it.id).filter(|id| *id != status.id).collect();
+    for gap in gaps {
+        let query = Query::AdoptLoss(Life::new(id, incarnation), gap);
+        let results = join_all(peers.iter().map(|id| store.peers.query_loss(*id, &query))).await;
+        let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
+        if !failures.is_empty() && 2 * failures.len() >= status.voters().count() {
+            return Err(io::Error::other(failures.join("; ")));
+        }
+    }
+    Ok(())
 }

@@ -1,5 +1,7 @@
 //! The embedder's way to change replicated state.
 
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -14,7 +16,7 @@ use crate::entry::{Command, Life, Outcome, Unstamped};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
 use crate::shared::{APPEND_BYTES, Shared};
 use crate::sync::lock;
-use crate::{Status, retention};
+use crate::{Status, coordinator, retention};
 
 /// Changes the state of a cluster through its [`Node`](crate::Node). It is cheap to clone, and its futures
 /// work on any thread and runtime. Dropping one does not cancel a change that was proposed.
@@ -150,6 +152,20 @@ impl Cluster {
         start: u64,
     ) -> Result<(), WriteError> {
         self.0.propose(Command::Trim(Life::new(partition, incarnation), start)).await.map(drop)
+    }
+
+    /// Has the peers record what this node has [accepted as lost](corelog::repair::accept_loss) among
+    /// `offsets`. On success a majority has the decision, so every later leader finds it.
+    ///
+    /// # Errors
+    /// No majority has recorded it. The message names each obstacle.
+    pub async fn replicate_loss(
+        &self,
+        partition: PartitionId,
+        offsets: Range<u64>,
+    ) -> io::Result<()> {
+        let node = self.0.running().ok_or_else(|| io::Error::other("this node has paused"))?;
+        node.runtime.clone().spawn(coordinator::replicate_loss(node, partition, offsets)).await?
     }
 
     /// The version of the [`Record`](crate::Record). Read it before the state that a change is based on.

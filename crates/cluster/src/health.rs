@@ -1,198 +1,223 @@
-//! Whether this node and its peers can do their part: reports, disk space, clocks and catching up.
+//! Decides from what a node knows whether it is ready, trusted and fit to lead. No I/O, and no clock.
 
-use std::collections::HashMap;
-use std::io;
-use std::sync::atomic::Ordering;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use openraft::RaftMetrics;
-use openraft::async_runtime::WatchReceiver;
-use tokio::task::JoinHandle;
-
-use crate::clock::{now_us, reached_by_majority};
-use crate::entry::{Entry, Level, LogId, Types, batch_of};
-use crate::net::peers::{Details, Report, Response};
-use crate::shared::Running;
-use crate::space::{FULL, cost, limit};
-use crate::store::Store;
+use crate::entry::{LeaderId, LogId};
+use crate::net::peers::Report;
 use crate::timing::Timing;
+use crate::{Member, Role, Status};
 
-const REPORT_EVERY: Duration = Duration::from_millis(400);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// A node is catching up if it takes longer to apply a committed entry, or lacks more bytes.
 const LAG_TIME: Duration = Duration::from_secs(2);
 const LAG_BYTES: u64 = 64 << 20;
+/// An exhausted follower gives the others this long to commit an entry without it.
+const COMMIT_TIME: Duration = Duration::from_secs(1);
+/// A leader stops serving if its next entry takes this long to commit or to apply.
+const STALL: Duration = Duration::from_secs(10);
 
-pub(crate) const SUSPECT: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
+const SUSPECT: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
     with a leader. An election needs a running majority without this mark; if there can be none, run \
     `--cluster force-init` on the most current node";
+const OUTSIDE: &str = "this node is in no cluster; initialise it, or add it to one";
+const FULL: &str = "the disk is nearly full, so this node accepts no sends";
+pub(crate) const MAJORITY_FULL: &str = "no reachable majority has disk space, so sends are refused; \
+    delete or purge a topic, or add space to the nodes whose disks are nearly full";
 
-/// This node's report for a peer that has applied the entries below `applied`.
-pub(crate) fn report(node: &Running, applied: u64) -> Response {
-    let (leader, state) = (node.leadership(), node.store.state());
-    let report = Report {
-        supported: Level::HIGHEST as u32,
-        clock_us: now_us(),
-        election_timeout_ms: node.shared.options.election_timeout.as_millis() as u64,
-        is_suspect: state.own.is_suspect,
-        is_fit: node.is_fit.load(Ordering::Relaxed),
-        last: state.last().filter(|last| Some(last.leader_id) == leader),
-        ahead_bytes: leader.map_or(0, |_| state.applied_bytes_from(applied)),
-    };
-    let details = Details {
-        spare_bytes: node.shared.space.spare_bytes(),
-        is_exhausted: node.shared.space.is_exhausted(),
-        client: node.shared.options.addresses.client.clone(),
-    };
-    Response::Report(report, Some(details))
+/// What a node knows at one moment.
+#[derive(Debug, Default)]
+pub(crate) struct View {
+    /// Without its problem.
+    pub(crate) status: Status,
+    /// Of the reachable peers.
+    pub(crate) reports: BTreeMap<u64, Report>,
+    pub(crate) is_joined: bool,
+    pub(crate) is_suspect: bool,
+    pub(crate) serves: bool,
+    /// The leader that it has voted for, and its own last applied entry.
+    pub(crate) voted: Option<LeaderId>,
+    pub(crate) applied: Option<LogId>,
+    /// That leader has committed an entry of its own, so its commit index is complete.
+    pub(crate) is_commit_known: bool,
+    pub(crate) is_receiving: bool,
+    /// It has yet to look for holes at the starts of its partitions.
+    pub(crate) are_starts_unchecked: bool,
+    pub(crate) missing_messages: u64,
+    pub(crate) full_disk: Option<PathBuf>,
+    pub(crate) is_majority_full: bool,
+    pub(crate) has_uncommitted: bool,
+    /// A full majority holds up a send of this term, and could omit it in the next.
+    pub(crate) has_blocked_send: bool,
+    pub(crate) is_clock_wrong: bool,
+    pub(crate) awaits_backup: bool,
+    pub(crate) election_timeout: Duration,
+    pub(crate) round_trip: Duration,
+    pub(crate) vote_time: Duration,
 }
 
-/// Keeps the peers' reports current. Never ends.
-pub(crate) async fn collect_reports(node: &Running) {
-    let mut asked = HashMap::<u64, JoinHandle<()>>::new();
-    loop {
-        asked.retain(|_, task| !task.is_finished());
-        for id in node.store.peers.ids() {
-            let (store, applied) = (node.store.clone(), node.store.state().next_to_apply());
-            let completed = node.shared.space.completed();
-            asked.entry(id).or_insert_with(|| {
-                tokio::spawn(async move {
-                    store.peers.refresh(id, applied, completed).await;
-                    tokio::time::sleep(REPORT_EVERY).await;
-                })
-            });
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
+#[derive(Debug)]
+pub(crate) struct Decision {
+    /// Every reason why the node is not ready.
+    pub(crate) problem: Option<String>,
+    /// The others commit nothing without it, as far as it can tell.
+    pub(crate) is_needed: bool,
+    pub(crate) regains_trust: bool,
+    /// Why it hands over now.
+    pub(crate) hands_over: Option<&'static str>,
+    /// It leads, and its followers respond to heartbeats but store nothing.
+    pub(crate) is_stuck: bool,
+    pub(crate) ends_term: bool,
 }
 
-/// Removes a suspect mark once the node has applied the last entry that its leader had during this run.
-///
-/// The node has kept its vote, so no earlier leader counts. Whatever it had acknowledged and may be
-/// committed is therefore in this leader's log, at or before that entry. Runs until the disk fails.
-pub(crate) async fn regain_trust(node: &Running) -> io::Result<()> {
-    let (store, mut target) = (&node.store, None::<LogId>);
-    while store.is_suspect() {
-        let leader = store.state().own.vote.map(|vote| vote.leader_id);
-        let reported = leader.and_then(|leader| store.peers.report(leader.node_id)?.last);
-        target = target.into_iter().chain(reported).find(|last| Some(last.leader_id) == leader);
-        if target.is_some() && !store.is_receiving() && store.state().applied.last_log_id >= target
-        {
-            store.trust().await?;
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-    std::future::pending().await
-}
-
-/// Waits until a follower may store `entries`. A deletion cannot overtake uncommitted batches, so even
-/// an exhausted node takes those.
-pub(crate) async fn receive_entries(node: &Running, entries: &[Entry]) -> io::Result<()> {
-    let cost_of = |entry| Some(cost(batch_of(entry)?.body.as_ref()?.len()));
-    let Some(first) = entries.iter().find(|entry| cost_of(entry).is_some()) else { return Ok(()) };
-    let is_needed = || node.raft.metrics().borrow_watched().cluster_committed < Some(first.log_id);
-    node.shared.space.receive(entries.iter().filter_map(cost_of).sum(), is_needed).await
-}
-
-/// Sets the limit that a majority of the voters grants, of those that follow this leader now.
-pub(crate) fn update_limit(node: &Running, metrics: &RaftMetrics<Types>) {
-    let (peers, leader, now) = (&node.store.peers, node.leadership(), Instant::now());
-    let granted = |id: &u64| match *id == metrics.id {
-        true => Some(u64::MAX),
-        false => (peers.lease(*id, leader?)? > now).then(|| {
-            peers.space(*id).map_or(u64::MAX, |(completed, spare)| limit(completed, spare))
-        }),
-    };
-    let configs = metrics.membership_config.get_joint_config().iter();
-    let limits = configs.filter_map(|voters| {
-        reached_by_majority(voters.iter().filter_map(granted).collect(), voters.len())
-    });
-    node.shared.space.set_majority_limit(limits.min().unwrap_or(u64::MAX));
-}
-
-/// Why another node should lead instead of this one.
-pub(crate) fn impairment(node: &Running) -> Option<&'static str> {
-    let (state, own_us) = (node.store.state(), now_us());
-    if node.shared.space.is_full() {
-        Some(FULL)
-    } else if state.clock.is_some_and(|clock| clock.correct(own_us) != own_us) {
-        Some("its clock differs from the majority's by more than 2 s")
-    } else {
-        state.awaits_backup.then_some("a deletion waits for its backup")
-    }
-}
-
-/// The cause and the remedy, if the network is too slow for the election timeout.
-pub(crate) fn slow_network(node: &Running) -> Option<String> {
-    let round_trip = node.store.peers.round_trip();
-    let needed = Timing::for_round_trip(round_trip);
-    (needed > node.shared.timing()).then(|| advice("a round trip to a peer", round_trip, needed))
-}
-
-/// The same for the disk. It explains a failing election, but one slow vote does not merit a warning.
-pub(crate) fn slow_disk(store: &Store, timing: Timing) -> Option<String> {
-    let storing = store.state().vote_time;
-    let needed = Timing::for_vote(storing);
-    (needed > timing).then(|| advice("storing a vote", storing, needed))
-}
-
-fn advice(what: &str, time: Duration, needed: Timing) -> String {
-    let (millis, seconds) = (time.as_millis(), needed.0.as_secs() + 1);
-    format!("{what} takes {millis} ms; set cluster_election_timeout to {seconds}s on every node")
-}
-
-/// Measures how long a node takes to apply an entry that it knows to be committed.
+/// Measures how long a position takes to reach a goal that moves on.
 #[derive(Default)]
-pub(crate) struct CatchUp {
-    /// That entry, and since when it is known.
-    target: Option<(u64, Instant)>,
-    is_current: bool,
-}
+struct Delay(Option<(u64, Instant)>);
 
-impl CatchUp {
-    /// True if the node keeps up. `committed` is `None` while it hears no leader.
-    pub(crate) fn update(
-        &mut self,
-        applied: u64,
-        committed: Option<u64>,
-        lag_bytes: u64,
-        now: Instant,
-    ) -> bool {
-        let Some(committed) = committed else {
-            *self = CatchUp::default();
-            return false;
-        };
-        let (target, since) = *self.target.get_or_insert((committed, now));
-        self.is_current = (self.is_current || applied >= target) && now - since <= LAG_TIME;
-        self.target.take_if(|_| applied >= target);
-        self.is_current && (lag_bytes <= LAG_BYTES || applied >= committed)
+impl Delay {
+    /// How long the oldest goal has been known. Once it is reached, the next call sets a new one.
+    fn update(&mut self, position: u64, goal: u64, now: Instant) -> Duration {
+        let (oldest, since) = *self.0.get_or_insert((goal, now));
+        self.0.take_if(|_| position >= oldest.min(goal));
+        now - since
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// What the decisions remember between two views.
+#[derive(Default)]
+pub(crate) struct Health {
+    catching_up: Delay,
+    applying: Delay,
+    committing: Delay,
+    sending: Delay,
+    is_current: bool,
+    /// The end of its leader's log, as first reported during this run.
+    trusted_at: Option<LogId>,
+}
 
-    #[test]
-    fn a_node_is_current_only_while_it_applies_entries_promptly() {
-        let (mut catch_up, began) = (CatchUp::default(), Instant::now());
-        for (second, applied, committed, bytes, expected) in [
-            (0, 0, Some(600), 0, false),
-            (9, 600, Some(700), 0, false),
-            (9, 650, Some(700), 0, false),
-            (10, 700, Some(710), 0, true),
-            (10, 705, Some(710), 0, true),
-            (11, 706, Some(720), LAG_BYTES + 1, false),
-            (13, 709, Some(720), 0, false),
-            (13, 720, None, 0, false),
-            (14, 720, Some(720), 0, true),
-        ] {
-            let now = began + Duration::from_secs(second);
-            assert_eq!(
-                catch_up.update(applied, committed, bytes, now),
-                expected,
-                "{second} s, {applied}"
-            );
+impl Health {
+    pub(crate) fn decide(&mut self, view: &View, now: Instant) -> Decision {
+        let Status { role, applied, lag, .. } = view.status;
+        let (committed, leads) = (applied + lag, role == Role::Leader);
+        let last = view.voted.and_then(|leader| view.reports.get(&leader.node_id)?.last);
+        // A suspect node has kept its vote, so no earlier leader counts. Whatever it had acknowledged and may
+        // be committed is therefore in this leader's log, at or before that entry.
+        let mut reported = self.trusted_at.into_iter().chain(last);
+        self.trusted_at = reported.find(|it| Some(it.leader_id) == view.voted);
+        let has_entries = self.trusted_at.is_some() && view.applied >= self.trusted_at;
+
+        let is_stalled = self.applying.update(applied, committed.min(applied + 1), now) > STALL;
+        let is_stalled = self.applying.0.take_if(|_| is_stalled).is_some() && leads;
+        let committing =
+            self.committing.update(committed, last.map_or(u64::MAX, |it| it.index), now);
+        let next = committed + u64::from(leads && view.has_uncommitted);
+        let is_stuck =
+            self.sending.update(committed, next, now) > STALL && self.sending.0.is_some();
+        let has_fit_successor = successor(&view.status, &view.reports).is_some_and(|it| it.1);
+        let impairment = view.impairment().filter(|_| view.serves && has_fit_successor);
+        Decision {
+            problem: view.problem(self.keeps_up(view, now) || leads),
+            is_needed: committing > COMMIT_TIME && !leads && role != Role::None,
+            regains_trust: view.is_suspect && has_entries && !view.is_receiving,
+            hands_over: is_stalled.then_some("its disk is stalled").or(impairment),
+            is_stuck,
+            ends_term: is_stuck && view.has_blocked_send,
         }
+    }
+
+    fn keeps_up(&mut self, view: &View, now: Instant) -> bool {
+        let Status { applied, lag, lag_bytes, .. } = view.status;
+        let is_known = view.is_commit_known && view.status.leader().is_some();
+        let delay = self.catching_up.update(applied, if is_known { applied + lag } else { 0 }, now);
+        let has_arrived = self.is_current || self.catching_up.0.is_none();
+        self.is_current = is_known && has_arrived && delay <= LAG_TIME;
+        self.is_current && (lag_bytes <= LAG_BYTES || lag == 0) && !view.are_starts_unchecked
+    }
+}
+
+/// The follower that should lead next, and whether it reports itself as fit.
+pub(crate) fn successor(status: &Status, reports: &BTreeMap<u64, Report>) -> Option<(u64, bool)> {
+    let report = |it: &Member| reports.get(&it.id).copied().unwrap_or_default();
+    let can_lead =
+        |it: &&Member| it.role == Role::Follower && !it.is_silent && !report(it).is_suspect;
+    let best = status.voters().filter(can_lead).min_by_key(|it| (!report(it).is_fit, it.lag))?;
+    Some((best.id, report(best).is_fit))
+}
+
+impl View {
+    /// Why another node should lead instead of this one.
+    pub(crate) fn impairment(&self) -> Option<&'static str> {
+        let all = [
+            (self.full_disk.is_some(), FULL),
+            (self.is_clock_wrong, "its clock differs from the majority's by more than 2 s"),
+            (self.awaits_backup, "a deletion waits for its backup"),
+        ];
+        all.into_iter().find_map(|(holds, why)| holds.then_some(why))
+    }
+
+    fn problem(&self, keeps_up: bool) -> Option<String> {
+        let (missing, has_leader) = (self.missing_messages, self.status.leader().is_some());
+        let has_quorum = if self.status.role == Role::Leader { self.serves } else { has_leader };
+        let exclusion = match (self.status.role, has_quorum) {
+            (Role::None, _) if !self.is_joined => Some(OUTSIDE),
+            (Role::None, _) if self.status.members.is_empty() => {
+                Some("this node is waiting for its first snapshot")
+            }
+            (Role::None, _) => Some("this node is not a member of its cluster"),
+            (Role::Leader, false) => Some("this leader has no majority, or is not ready yet"),
+            (Role::Follower | Role::Learner, false) => Some("no leader is reachable"),
+            (_, true) => (!keeps_up || self.is_receiving).then_some("this node is catching up"),
+        };
+        let own = [
+            self.is_suspect.then(|| SUSPECT.to_owned()),
+            exclusion.map(str::to_owned),
+            self.slow_network().or_else(|| self.slow_disk()).filter(|_| !has_quorum),
+            self.full_disk.as_ref().map(|at| format!("{FULL}; add space to {}", at.display())),
+            self.is_majority_full.then(|| MAJORITY_FULL.to_owned()),
+            (missing > 0)
+                .then(|| format!("this node has {missing} messages left to check or copy")),
+        ];
+        let needs_peers = !has_quorum || missing > 0;
+        let peers = self.status.voters().filter(|it| needs_peers && it.id != self.status.id);
+        let peers = peers.map(|it| self.obstacle(it, has_quorum));
+        let all: Vec<String> = own.into_iter().chain(peers).flatten().collect();
+        (!all.is_empty()).then(|| all.join("; "))
+    }
+
+    /// What keeps a peer from helping this node.
+    fn obstacle(&self, Member { id, addresses, .. }: &Member, has_quorum: bool) -> Option<String> {
+        let what = match self.reports.get(id) {
+            None if has_quorum => "does not respond (start it, or `remove` it if it is lost)",
+            None => "does not respond (start it, or `add` its new address)",
+            Some(_) if has_quorum => return None,
+            Some(Report { is_suspect: true, .. }) => "may have lost entries, and does not vote",
+            Some(Report { last: Some(_), .. }) => "leads (if this node has moved, `add` it)",
+            Some(_) => return None,
+        };
+        Some(format!("node {id} at {} {what}", addresses.peer))
+    }
+
+    /// The cause and the remedy, if the network is too slow for the election timeout.
+    pub(crate) fn slow_network(&self) -> Option<String> {
+        self.advice("a round trip to a peer", self.round_trip, Timing::for_round_trip)
+    }
+
+    /// The same for the disk. Without a majority there is no election, and the last vote may be old.
+    fn slow_disk(&self) -> Option<String> {
+        let is_up = |it: &&Member| it.id == self.status.id || self.reports.contains_key(&it.id);
+        let can_elect =
+            2 * self.status.voters().filter(is_up).count() > self.status.voters().count();
+        self.advice("storing a vote", self.vote_time, Timing::for_vote).filter(|_| can_elect)
+    }
+
+    fn advice(&self, what: &str, time: Duration, needed: fn(Duration) -> Timing) -> Option<String> {
+        let needed = Some(needed(time).0).filter(|it| *it > self.election_timeout)?;
+        let (millis, seconds) = (time.as_millis(), needed.as_secs() + 1);
+        Some(format!(
+            "{what} takes {millis} ms; set cluster_election_timeout to {seconds}s on every node"
+        ))
     }
 }

@@ -43,6 +43,7 @@ mod net;
 mod node;
 mod offsets;
 mod replicate;
+mod reports;
 mod restore;
 mod retention;
 mod serve;

@@ -1,24 +1,22 @@
-//! Turns openraft's metrics into the node's status and lease, and asks for checkpoints.
+//! Collects what the node knows, renews its lease, and carries out the decisions of `health`.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, RaftMetrics};
 
-use crate::clock::{Plausible, reached_by_majority};
-use crate::entry::{Level, Types};
-use crate::health::{self, CatchUp};
+use crate::clock::{Plausible, now_us, reached_by_majority};
+use crate::entry::{Level, Types, batch_of};
+use crate::health::{self, Health, View};
 use crate::shared::Running;
 use crate::sync::lock;
 use crate::{Member, Role, Status, events, space};
 
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// A leader whose own disk holds up committed entries for this long hands over.
-const STALL: Duration = Duration::from_secs(10);
 /// A checkpoint is also due after this many entries, or bytes of the entry log.
 const CHECKPOINT_ENTRIES: u64 = 100_000;
 const CHECKPOINT_BYTES: usize = 128 << 20;
@@ -30,8 +28,8 @@ type Metrics = RaftMetrics<Types>;
 /// Runs until openraft stops.
 pub(crate) async fn watch(node: &Running) -> io::Result<()> {
     let (shared, began) = (&node.shared, Instant::now());
-    let (mut served, mut progressed) = (began, (began, 0));
-    let (mut catch_up, mut warned) = (CatchUp::default(), Warned::default());
+    let (mut health, mut warned) = (Health::default(), Warned::default());
+    let (mut served, mut trusting, mut is_stuck) = (began, None, false);
     let mut checkpoints =
         Checkpoints { asked: began, last: None, purging: 0, restoring: BTreeSet::new() };
     let installed = shared.status().snapshots;
@@ -41,33 +39,32 @@ pub(crate) async fn watch(node: &Running) -> io::Result<()> {
         let metrics: Metrics = node.raft.metrics().borrow_watched().clone();
         metrics.running_state.clone().map_err(io::Error::other)?;
         track_peers(node, &metrics);
-        health::update_limit(node, &metrics);
-        shared.serve_until(lease(node, &metrics));
-        let is_trusted = !node.store.is_suspect();
-        node.raft
-            .runtime_config()
-            .elect(is_trusted && (node.may_vote() || is_sole_voter(&metrics)));
+        let limit = majority_limit(node, &metrics);
+        shared.space.set_majority_limit(limit);
+        shared.serve_until(lease(node, &metrics).filter(|_| !is_stuck));
+        node.raft.runtime_config().elect(!node.store.is_suspect());
         if shared.serves() {
             served = Instant::now();
         } else if served.elapsed() > shared.timing().silence() {
             shared.abandoned.send_replace(());
         }
-        let mut status = status(node, &metrics, &mut catch_up);
-        status.snapshots = installed + node.store.state().installed;
-        let impairment = health::impairment(node);
-        node.is_fit.store(impairment.is_none() && status.problem.is_none(), Ordering::Relaxed);
-        warned.update(node, &status, impairment);
-        if status.lag == 0 || status.applied != progressed.1 {
-            progressed = (Instant::now(), status.applied);
-        } else if progressed.0.elapsed() > STALL {
-            progressed.0 = Instant::now();
-            hand_over(node, "its disk is stalled").await;
+        let view = view(node, &metrics, limit == 0);
+        let decision = health.decide(&view, Instant::now());
+        node.is_fit.store(view.impairment().is_none() && decision.problem.is_none(), Relaxed);
+        shared.space.is_needed.store(decision.is_needed, Relaxed);
+        is_stuck = decision.is_stuck;
+        warned.update(&view);
+        if decision.regains_trust && trusting.is_none() {
+            let store = node.store.clone();
+            trusting = Some(tokio::spawn(async move { store.check(store.trust().await) }));
         }
-        if let Some(why) = impairment
-            .filter(|_| shared.serves() && successor(node).is_some_and(|(_, is_fit)| is_fit))
-        {
+        if decision.ends_term {
+            return Err(io::Error::other("no majority has disk space for its last sends"));
+        } else if let Some(why) = decision.hands_over {
             hand_over(node, why).await;
         }
+        let snapshots = installed + node.store.state().installed;
+        let status = Status { snapshots, problem: decision.problem, ..view.status };
         let matched =
             metrics.replication.iter().flatten().filter(|(id, _)| !is_silent(node, &metrics, **id));
         let wanted = matched.map(|(_, matched)| matched.map_or(0, |it| it.index)).min();
@@ -146,22 +143,21 @@ struct Warned {
 }
 
 impl Warned {
-    fn update(&mut self, node: &Running, status: &Status, impairment: Option<&'static str>) {
+    fn update(&mut self, view: &View) {
+        let (impairment, is_full, slow) =
+            (view.impairment(), view.is_majority_full, view.slow_network());
         if std::mem::replace(&mut self.impairment, impairment) != impairment {
             impairment.into_iter().for_each(events::node_impaired);
         }
-        let is_full = node.shared.space.is_majority_full();
         if !std::mem::replace(&mut self.is_majority_full, is_full) && is_full {
-            events::sends_refused(space::MAJORITY_FULL);
+            events::sends_refused(health::MAJORITY_FULL);
         }
-        let slow = health::slow_network(node);
         if !std::mem::replace(&mut self.is_network_slow, slow.is_some()) {
             slow.as_deref().into_iter().for_each(events::network_slow);
         }
-        let (peers, highest) = (&node.store.peers, Level::HIGHEST as u32);
-        let supports = |id| peers.report(id).is_some_and(|report| report.supported >= highest);
-        let can_upgrade =
-            status.level < highest && node.shared.serves() && peers.ids().into_iter().all(supports);
+        let (Status { level, members, .. }, highest) = (&view.status, Level::HIGHEST as u32);
+        let supporting = 1 + view.reports.values().filter(|it| it.supported >= highest).count();
+        let can_upgrade = *level < highest && view.serves && supporting == members.len();
         if !std::mem::replace(&mut self.can_upgrade, can_upgrade) && can_upgrade {
             events::upgrade_available(highest);
         }
@@ -178,25 +174,40 @@ fn track_peers(node: &Running, metrics: &Metrics) {
     state.clock = Plausible::new(clocks, members.voter_ids().count());
 }
 
-/// Until when this node may serve. openraft's own time of the last quorum does not do: it can credit a
-/// response to a later request.
+/// The highest value that a majority of every set of voters grants.
+fn by_majority<T: Ord>(metrics: &Metrics, granted: impl Fn(u64) -> Option<T>) -> Option<T> {
+    let configs = [&metrics.membership_config, &metrics.committed_membership_config];
+    let sets = configs.into_iter().flat_map(|config| config.get_joint_config());
+    let grants = |voters: &BTreeSet<u64>| voters.iter().filter_map(|id| granted(*id)).collect();
+    sets.map(|voters| reached_by_majority(grants(voters), voters.len())).min()?
+}
+
+/// On a leader, when it sent the last request that the node `id` has acknowledged.
+fn acknowledged(metrics: &Metrics, id: u64) -> Option<Instant> {
+    let sent = metrics.heartbeat.as_ref()?.get(&id).copied().flatten();
+    let now = Instant::now();
+    if id == metrics.id { Some(now) } else { now.checked_sub(sent?.into_inner().elapsed()) }
+}
+
+/// Until when this node may serve.
 fn lease(node: &Running, metrics: &Metrics) -> Option<Instant> {
     let leader = node.leadership()?;
     let is_ready = *lock(&node.ready) == Some(leader) && *lock(&node.resigned) != Some(leader);
     // A leader that removes itself is succeeded without regard to its lease.
     let stays = metrics.membership_config.voter_ids().any(|id| id == metrics.id);
-    let now = (is_ready && stays && metrics.vote.leader_id == leader).then(Instant::now)?;
-    let granted = |id: &u64| match *id == metrics.id {
-        true => Some(now + node.shared.timing().lease()),
-        false => node.store.peers.lease(*id, leader),
+    let end =
+        by_majority(metrics, |id| Some(acknowledged(metrics, id)? + node.store.peers.lease(id)));
+    end.filter(|_| is_ready && stays && metrics.vote.leader_id == leader)
+}
+
+/// The limit for sends that a majority grants, of the voters that follow this leader now.
+fn majority_limit(node: &Running, metrics: &Metrics) -> u64 {
+    let peers = &node.store.peers;
+    let granted = |id| {
+        acknowledged(metrics, id).filter(|sent| sent.elapsed() < peers.lease(id))?;
+        Some(peers.details(id).map_or(u64::MAX, |(it, done)| space::limit(done, it.spare_bytes)))
     };
-    let configs = [&metrics.membership_config, &metrics.committed_membership_config];
-    let configs = configs.into_iter().flat_map(|config| config.get_joint_config());
-    configs
-        .map(|voters| {
-            reached_by_majority(voters.iter().filter_map(granted).collect(), voters.len())
-        })
-        .min()?
+    by_majority(metrics, granted).unwrap_or(u64::MAX)
 }
 
 pub(crate) fn is_sole_voter(metrics: &Metrics) -> bool {
@@ -209,9 +220,7 @@ fn is_silent(node: &Running, metrics: &Metrics, id: u64) -> bool {
     let silence = node.shared.timing().silence();
     match &metrics.heartbeat {
         _ if id == metrics.id => false,
-        Some(heard) => {
-            heard.get(&id).copied().flatten().is_none_or(|at| at.into_inner().elapsed() > silence)
-        }
+        Some(_) => acknowledged(metrics, id).is_none_or(|sent| sent.elapsed() > silence),
         None if metrics.current_leader != Some(id) => false,
         None => Instant::now()
             .checked_sub(silence)
@@ -219,7 +228,7 @@ fn is_silent(node: &Running, metrics: &Metrics, id: u64) -> bool {
     }
 }
 
-fn status(node: &Running, metrics: &Metrics, catch_up: &mut CatchUp) -> Status {
+fn status(node: &Running, metrics: &Metrics) -> Status {
     let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
     let member = |(id, addresses): (&u64, &crate::Addresses)| {
         let matched = metrics.replication.as_ref().and_then(|all| all.get(id));
@@ -235,6 +244,10 @@ fn status(node: &Running, metrics: &Metrics, catch_up: &mut CatchUp) -> Status {
             lag: matched
                 .map(|it| next(metrics.last_log_index).saturating_sub(next(it.map(|it| it.index)))),
             is_silent: is_silent(node, metrics, *id),
+            missing_messages: match *id == metrics.id {
+                true => node.store.state().missing_messages,
+                false => node.store.peers.progress(*id).map_or(0, |it| it.0.missing_messages),
+            },
         }
     };
     let members: Vec<Member> = metrics.membership_config.nodes().map(member).collect();
@@ -255,54 +268,42 @@ fn status(node: &Running, metrics: &Metrics, catch_up: &mut CatchUp) -> Status {
     let leader = status.leader().map(|leader| leader.id);
     status.lag_bytes =
         leader.and_then(|id| node.store.peers.report(id)).map_or(0, |it| it.ahead_bytes);
-    // A leader's commit index is complete once it has committed an entry of its own.
-    let known = metrics
-        .cluster_committed
-        .filter(|it| leader.is_some() && it.leader_id == metrics.vote.leader_id);
-    let is_current =
-        catch_up.update(applied, known.map(|_| committed), status.lag_bytes, Instant::now());
-    status.problem = problem(node, &status, is_current || status.role == Role::Leader);
     status
 }
 
-fn problem(node: &Running, status: &Status, is_current: bool) -> Option<String> {
-    let is_joined = node.store.state().own.cluster.is_some();
-    let with_cause = |what: &str| {
-        // Without a majority there is no election, and the last vote may be old.
-        let voters = || status.members.iter().filter(|it| it.role != Role::Learner);
-        let is_up = |it: &&Member| it.id == status.id || node.store.peers.report(it.id).is_some();
-        let can_elect = voters().filter(is_up).count() > voters().count() / 2;
-        let disk = health::slow_disk(&node.store, node.shared.timing()).filter(|_| can_elect);
-        let cause = health::slow_network(node).or(disk);
-        Some(cause.map_or(what.to_owned(), |why| format!("{what}: {why}")))
-    };
-    let problem = match status.role {
-        _ if node.store.is_suspect() => health::SUSPECT,
-        Role::None if !is_joined => "this node is in no cluster; initialise it, or add it to one",
-        Role::None if status.members.is_empty() => "this node is waiting for its first snapshot",
-        Role::None => "this node is not a member of its cluster",
-        Role::Leader if !node.shared.serves() => {
-            return with_cause("this leader has no majority, or is not ready yet");
-        }
-        _ if status.leader().is_none() => {
-            let peers = &node.store.peers;
-            return match peers
-                .ids()
-                .into_iter()
-                .find(|id| peers.report(*id).is_some_and(|it| it.is_suspect))
-            {
-                Some(id) => Some(format!(
-                    "no leader is reachable: node {id} may have lost entries, and does not vote"
-                )),
-                None => with_cause("no leader is reachable"),
-            };
-        }
-        _ if node.shared.space.is_full() => space::FULL,
-        _ if node.shared.space.is_majority_full() => space::MAJORITY_FULL,
-        _ if !is_current || node.store.is_receiving() => "this node is catching up",
-        _ => return None,
-    };
-    Some(problem.to_owned())
+fn view(node: &Running, metrics: &Metrics, is_majority_full: bool) -> View {
+    let (status, is_receiving) = (status(node, metrics), node.store.is_receiving());
+    let (state, own_us) = (node.store.state(), now_us());
+    let uncommitted = state.slots.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
+    let mut own =
+        uncommitted.clone().rev().take_while(|it| it.log_id.leader_id == metrics.vote.leader_id);
+    // Older releases report no progress, and omit nothing.
+    let (peers, has_holes) = (&node.store.peers, state.level >= Level::Two);
+    let can_omit = has_holes && peers.reports().keys().all(|id| peers.progress(*id).is_some());
+    View {
+        status,
+        reports: node.store.peers.reports(),
+        is_joined: state.own.cluster.is_some(),
+        is_suspect: state.own.is_suspect,
+        serves: node.shared.serves(),
+        voted: state.own.vote.map(|vote| vote.leader_id),
+        applied: state.applied.last_log_id,
+        is_commit_known: metrics
+            .cluster_committed
+            .is_some_and(|it| it.leader_id == metrics.vote.leader_id),
+        is_receiving,
+        are_starts_unchecked: state.are_starts_unchecked && has_holes,
+        missing_messages: state.missing_messages,
+        full_disk: node.shared.space.capacity().full,
+        is_majority_full,
+        has_uncommitted: uncommitted.clone().next().is_some(),
+        has_blocked_send: is_majority_full && can_omit && own.any(|it| batch_of(it).is_some()),
+        is_clock_wrong: state.clock.is_some_and(|clock| clock.correct(own_us) != own_us),
+        awaits_backup: state.awaits_backup,
+        election_timeout: node.shared.options.election_timeout,
+        round_trip: node.store.peers.round_trip(),
+        vote_time: state.vote_time,
+    }
 }
 
 fn publish(node: &Running, status: Status) {
@@ -320,15 +321,8 @@ fn publish(node: &Running, status: Status) {
     *lock(&node.shared.status) = Arc::new(status);
 }
 
-/// The follower that should lead next, and whether it reports itself as fit.
 pub(crate) fn successor(node: &Running) -> Option<(u64, bool)> {
-    let status = node.shared.status();
-    let followers = status.members.iter().filter(|it| it.role == Role::Follower && !it.is_silent);
-    let reports = followers.map(|it| (it, node.store.peers.report(it.id).unwrap_or_default()));
-    let best = reports
-        .filter(|(_, report)| !report.is_suspect)
-        .min_by_key(|(it, report)| (!report.is_fit, it.lag));
-    best.map(|(it, report)| (it.id, report.is_fit))
+    health::successor(&node.shared.status(), &node.store.peers.reports())
 }
 
 /// Replicates the consumer offsets, and asks openraft to make the [`successor`] the leader. False if this

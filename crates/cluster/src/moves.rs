@@ -30,10 +30,11 @@ pub(crate) async fn search(node: &Running) {
     }
 }
 
-/// Seeks the unreachable members at the operator's `address`. If one is there, passes all working
-/// addresses on, because only another node may be current enough to win an election.
+/// Seeks the unreachable members at the operator's `address`. If one is there, or this node may be,
+/// passes all working addresses on, because only another node may lead or be current enough to.
 pub(crate) async fn search_at(node: &Running, address: &String) {
-    if node.store.peers.locate(std::slice::from_ref(address)).await {
+    let is_found = node.store.peers.locate(std::slice::from_ref(address)).await;
+    if is_found || node.shared.status().leader().is_none() {
         let mut addresses = reachable(node);
         addresses.push(address.clone());
         let (credentials, id) = (&node.shared.options.credentials, node.shared.status().id);

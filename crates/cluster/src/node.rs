@@ -25,8 +25,8 @@ use crate::space::Gauge;
 use crate::store::{Store, open_wal};
 use crate::sync::lock;
 use crate::{
-    Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, canary, health, monitor, moves,
-    offsets, retention,
+    Cluster, DIRECTORY, Options, Record, Role, Status, WriteError, canary, monitor, moves, offsets,
+    reports, retention,
 };
 
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -198,30 +198,14 @@ impl Thread {
         self.answering(async |this| {
             let shared = Arc::clone(&this.shared);
             let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
-            let store = Store::open(
-                shared.client.clone(),
-                wal.client(),
-                &dir,
-                Arc::clone(&this.record),
-                peers,
-            )
-            .await?;
+            let (client, record) = (shared.client.clone(), Arc::clone(&this.record));
+            let store = Store::open(client, wal.client(), &dir, record, peers).await?;
             if is_forced {
                 return store.secede(shared.options.addresses.clone()).await;
             }
-            let gauge = Gauge::default().measure(&shared.options.data, &shared.space).await?;
-            let (id, network) = (
-                store.state().own.id,
-                Network { shared: Arc::clone(&shared), store: store.clone() },
-            );
-            let raft = Raft::new(
-                id,
-                shared.timing().raft_config()?,
-                network,
-                store.clone(),
-                store.clone(),
-            );
-            let node = Arc::new(Running::new(shared, raft.await.map_err(io::Error::other)?, store));
+            let gauge = Gauge::new(&shared.options.data).measure(&store, &shared.space).await?;
+            store.count_missing().await?;
+            let node = Arc::new(start_raft(shared, store).await?);
             *lock(&node.shared.running) = Some(Arc::clone(&node));
             tokio::select! {
                 biased;
@@ -229,9 +213,9 @@ impl Thread {
                 () = node.restart.notified() => Ok(()),
                 result = offsets::tend(&node) => result,
                 result = monitor::watch(&node) => result,
-                result = gauge.watch(&node.shared.options.data, &node.shared.space) => result,
-                result = health::regain_trust(&node) => result,
-                () = health::collect_reports(&node) => Ok(()),
+                result = gauge.watch(&node.store, &node.shared.space) => result,
+                result = reports::count_missing(&node) => result,
+                () = reports::collect(&node) => Ok(()),
                 () = moves::search(&node) => Ok(()),
                 () = moves::record(&node) => Ok(()),
                 () = retention::run(&node) => Ok(()),
@@ -251,6 +235,13 @@ impl Thread {
             proposal.refuse(ChangeError::Busy);
         }
     }
+}
+
+pub(crate) async fn start_raft(shared: Arc<Shared>, store: Store) -> io::Result<Running> {
+    let (id, config) = (store.identity().1, shared.timing().raft_config()?);
+    let network = Network { shared: Arc::clone(&shared), store: store.clone() };
+    let raft = Raft::new(id, config, network, store.clone(), store.clone()).await;
+    Ok(Running::new(shared, raft.map_err(io::Error::other)?, store))
 }
 
 /// Plans and proposes changes of the catalog, one at a time.

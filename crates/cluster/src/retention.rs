@@ -5,12 +5,12 @@ use std::time::Duration;
 use corelog::replication::{Deletion, PlannedStart};
 use futures_util::future::join_all;
 
+use crate::WriteError;
 use crate::clock::{now_us, reached_by_majority};
 use crate::entry::{Command, Level, Life, Outcome};
 use crate::shared::Running;
 use crate::store::retry;
 use crate::sync::lock;
-use crate::{Role, WriteError};
 
 /// The partitions that become due within this time share an entry.
 const COALESCE: Duration = Duration::from_millis(20);
@@ -82,10 +82,9 @@ async fn plan(
 /// The time that the clocks of a majority have reached. Nodes of level 1 report no clock.
 fn agreed_time_us(node: &Running) -> Option<u64> {
     let (status, peers) = (node.shared.status(), &node.store.peers);
-    let voters = || status.members.iter().filter(|member| member.role != Role::Learner);
-    let clocks = voters().filter_map(|voter| match voter.id == status.id {
+    let clocks = status.voters().filter_map(|voter| match voter.id == status.id {
         true => Some(now_us()),
         false => peers.report(voter.id).and(peers.clock_us(voter.id)).map(|clock| clock.start),
     });
-    reached_by_majority(clocks.collect(), voters().count())
+    reached_by_majority(clocks.collect(), status.voters().count())
 }

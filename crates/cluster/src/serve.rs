@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
@@ -20,7 +21,8 @@ use crate::net::peers::{Query, Response};
 use crate::net::{Call, IDLE_TIME, Levels, PATIENCE, Reply, Request};
 use crate::replicate::snapshot;
 use crate::shared::{Running, Shared};
-use crate::{admin, health, restore};
+use crate::space::{Intake, Standing, await_intake};
+use crate::{admin, reports, restore};
 
 /// Connections that have not authenticated yet, and those that have.
 const HANDSHAKES_MAX: usize = 16;
@@ -75,6 +77,9 @@ async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<
         (Request::Levels, _) => Reply::Levels(Levels {
             current: shared.status().level,
             supported: Level::HIGHEST as u32,
+            missing_messages: Some(
+                shared.status().members.iter().map(|it| (it.id, it.missing_messages)).collect(),
+            ),
         }),
         (Request::Join { .. }, None) => Reply::Admin(Step::Blocked(problem())),
         (_, None) => Reply::Refused(problem()),
@@ -84,21 +89,15 @@ async fn answer(mut connection: Connection, shared: &Arc<Shared>) -> io::Result<
             Reply::Accepted
         }
         (Request::Catalog { cluster }, Some(node)) => restore::export(&node, cluster).await,
-        (Request::Raft { cluster, target, call }, Some(node)) => {
-            let own = {
-                let state = node.store.state();
-                (state.own.cluster, state.own.id)
-            };
-            match own {
-                (_, id) if id != target => Reply::Refused(format!(
-                    "node {id} is at this address now; `add` node {target} at its new address, or `replace` it if its data is lost"
-                )),
-                (own, _) if own != Some(cluster) => {
-                    Reply::Refused("the node is not in this cluster".to_owned())
-                }
-                _ => return answer_raft(connection, &node, call).await,
+        (Request::Raft { cluster, target, call }, Some(node)) => match node.store.identity() {
+            (_, id) if id != target => Reply::Refused(format!(
+                "node {id} is at this address now; mount the data of node {target}, `add` it at its new address, or `replace` it if its data is lost"
+            )),
+            (own, _) if own != Some(cluster) => {
+                Reply::Refused("the node is not in this cluster".to_owned())
             }
-        }
+            _ => return answer_raft(connection, &node, call).await,
+        },
     };
     connection.writer.send(&reply, &[], PATIENCE).await
 }
@@ -112,12 +111,11 @@ async fn answer_raft(
         Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) if node.store.is_suspect() => {
             Reply::Refused("the node may have lost entries, and does not vote".to_owned())
         }
-        Call::Vote(request) | Call::PreVote(request)
-            if !node.may_vote() && !request.leadership_transfer =>
-        {
-            Reply::Refused("the node has only just started".to_owned())
-        }
-        Call::Vote(request) => {
+        Call::Vote(mut request) => {
+            // A delayed transfer must not override the lease of a leader of its own term or a later one.
+            let followed = node.store.state().own.vote;
+            let earlier = followed.filter(|it| it.leader_id.term < request.vote.leader_id.term);
+            request.leadership_transfer_from = request.leadership_transfer_from.and(earlier);
             Reply::Vote(node.raft.vote(request).await.map_err(io::Error::other)?)
         }
         Call::PreVote(request) => {
@@ -151,8 +149,8 @@ async fn append_all(
     let (is_open, closed) = oneshot::channel::<()>();
     let state = (reader, is_open, Arc::clone(node));
     let requests = stream::unfold(state, |(mut reader, is_open, node)| async {
-        let request = read_append(&mut reader).await.ok()?;
-        health::receive_entries(&node, &request.entries).await.ok()?;
+        let mut request = read_append(&mut reader).await.ok()?;
+        fit_to_space(&node, &mut request).await.ok()?;
         Some((request, (reader, is_open, node)))
     });
     // While openraft waits for the disk, abandoned heartbeats must not keep their connections.
@@ -167,6 +165,26 @@ async fn append_all(
     Ok(())
 }
 
+/// Waits until each batch of `request` may be stored, or makes its entry hollow.
+async fn fit_to_space(node: &Running, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
+    let (space, level) = (&node.shared.space, node.store.state().level);
+    for entry in &mut request.entries {
+        let id = entry.log_id;
+        let Some(batch) = batch_of_mut(entry).filter(|it| !it.is_hollow) else { continue };
+        let standing = || match node.raft.metrics().borrow_watched().cluster_committed {
+            committed if committed.max(request.leader_commit) >= Some(id) => Standing::Committed,
+            _ if id.leader_id != request.vote.leader_id => Standing::Inherited,
+            _ => Standing::Proposed,
+        };
+        // It may go to the entry log first. The next measurement corrects that.
+        let bytes = 2 * u64::from(batch.len);
+        if await_intake(|| space.intake(bytes, standing(), level)).await? == Intake::Omit {
+            (batch.is_hollow, batch.body) = (true, None);
+        }
+    }
+    Ok(())
+}
+
 async fn answer_queries(
     Connection { mut reader, mut writer }: Connection,
     node: &Running,
@@ -175,11 +193,12 @@ async fn answer_queries(
         let query = reader.receive(*IDLE_TIME).await?;
         let respond = async {
             Ok(match query {
-                Query::Report(applied) => health::report(node, applied),
+                Query::Report(applied) => reports::report(node, applied),
                 Query::Committed(life, offset) => node.store.serve_committed(life, offset).await,
                 Query::AcceptedLoss(life, offset) => {
                     node.store.serve_accepted_loss(life, offset).await
                 }
+                Query::AdoptLoss(life, offsets) => node.store.adopt_loss(life, offsets).await,
                 Query::Holdings => Response::Holdings(node.store.holdings().await?),
                 Query::Batch(index, batch) => node.store.serve_batch(index, &batch).await,
             })

@@ -79,7 +79,7 @@ pub(crate) struct Running {
     pub(crate) runtime: tokio::runtime::Handle,
     /// Each caller of [`Running::write`] holds a clone, so that they can be counted.
     writes: mpsc::Sender<Write>,
-    began: Instant,
+    pub(crate) began: Instant,
 }
 
 impl Shared {
@@ -182,9 +182,10 @@ impl Running {
         Some(self.raft.as_leader().ok()?.to_committed_leader_id())
     }
 
-    /// False while a leader's lease may still rest on an answer of the run before.
-    pub(crate) fn may_vote(&self) -> bool {
-        self.began.elapsed() >= self.shared.options.election_timeout
+    /// True if a follower without space may have omitted a batch of the term of `leader`.
+    fn may_lack_copies(&self, leader: LeaderId) -> bool {
+        let is_current = self.shared.serves() && *lock(&self.ready) == Some(leader);
+        !is_current && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_full(id))
     }
 
     /// Proposes `command` in the term of `leader`, and waits until it is applied or discarded here.
@@ -194,9 +195,10 @@ impl Running {
         leader: LeaderId,
     ) -> Result<Outcome, WriteError> {
         let (responder, response) = ProgressResponder::complete_only();
-        let writes = self.writes.clone();
+        let (writes, is_send) = (self.writes.clone(), matches!(command, Command::Send(_)));
         writes.send((command, leader, responder)).await.map_err(|_| WriteError::NotAccepted)?;
         match response.await {
+            Ok(Ok(_)) if is_send && self.may_lack_copies(leader) => Err(WriteError::Unknown),
             Ok(Ok(response)) => Ok(response.data),
             Ok(Err(ClientWriteError::ForwardToLeader(_))) => Err(WriteError::NotAccepted),
             _ => Err(WriteError::Unknown),

@@ -1,45 +1,111 @@
-//! Keeps enough disk space to commit and apply a deletion.
+//! Keeps enough space on each of the node's file systems to commit and apply a deletion.
 //!
 //! | free space | the node |
 //! | --- | --- |
 //! | below the reserve | is *full*: it does not count towards the majority that a send needs |
-//! | below half of it | is *exhausted*: it stores only batches that cannot be committed without it |
-//! | below a quarter | frees its ballast, for disks that preallocation or another program has filled |
+//! | below half of it | is *exhausted*: it repairs nothing, and falls behind unless a commit needs it |
+//! | below a quarter | stores no batch, and frees its ballast |
 //!
-//! An exhausted follower falls behind, and gets deletions from the leader's next snapshot.
+//! The ballast is for disks that preallocation or another program has filled.
 
+use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
+use corelog::volumes::{Volume, Volumes};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
+use crate::entry::Level;
 use crate::net::PATIENCE;
-use crate::store::REFERENCE_BYTES;
+use crate::store::{REFERENCE_BYTES, Store, WAL_DIRECTORY};
+use crate::sync::{blocking, lock};
 
 /// The reserve is this much of the disk, or an eighth if that is less.
 const RESERVE_BYTES: u64 = 512 << 20;
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
 const MEASURE_EVERY: Duration = Duration::from_millis(100);
-/// An exhausted follower gives the others this long to commit a batch without it.
-const COMMIT_TIME: Duration = Duration::from_secs(1);
 
-pub(crate) const FULL: &str = "the disk is nearly full, so this node accepts no sends";
-pub(crate) const MAJORITY_FULL: &str = "no reachable majority has disk space, so sends are refused; \
-    delete or purge a topic, or add space to the nodes whose disks are nearly full";
+/// How far a batch from the leader has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// Its producer waits, and this node's response counts as a copy.
+    Proposed,
+    /// It is of an earlier term, so it was acknowledged without this node or never will be.
+    Inherited,
+    Committed,
+}
 
-/// This node's disk, and on a leader the budget for sends.
+/// What a follower does with a batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Intake {
+    Store,
+    Wait,
+    /// It keeps only the entry, and the offsets become a hole.
+    Omit,
+}
+
+/// The space of the node's tightest file system.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Capacity {
+    /// A directory on a file system that is full.
+    pub(crate) full: Option<PathBuf>,
+    /// Bytes until the node is exhausted, and until it stores no batch.
+    available: i64,
+    usable: i64,
+}
+
+fn reserve(volume: &Volume) -> u64 {
+    RESERVE_BYTES.min(volume.total_bytes / 8)
+}
+
+impl Capacity {
+    fn of(volumes: &[Volume]) -> Capacity {
+        let free = |it: &Volume| i64::try_from(it.free_bytes).unwrap_or(i64::MAX);
+        let above = |part| volumes.iter().map(|it| free(it) - reserve(it) as i64 / part).min();
+        let [available, usable] = [2, 4].map(|part| above(part).unwrap_or(i64::MAX));
+        let full = volumes.iter().find(|it| it.free_bytes < reserve(it));
+        Capacity { full: full.map(|it| it.path.clone()), available, usable }
+    }
+
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.available < 0
+    }
+
+    /// The bytes that this node offers for new sends.
+    pub(crate) fn spare_bytes(&self) -> u64 {
+        if self.full.is_some() { 0 } else { self.available.max(0) as u64 }
+    }
+
+    /// `is_needed` means that the others commit nothing without this node. Level 1 has no holes.
+    fn intake(&self, bytes: u64, standing: Standing, is_needed: bool, level: Level) -> Intake {
+        use Standing::{Committed, Inherited, Proposed};
+        let fits = bytes as i64 <= self.usable;
+        match (self.is_exhausted(), is_needed, standing, fits, level) {
+            (false, ..) | (true, true, Proposed | Inherited, true, _) => Intake::Store,
+            (true, true, Inherited | Committed, _, Level::Two) => Intake::Omit,
+            (true, false, ..) | (true, _, Proposed, false, _) | (.., Level::One) => Intake::Wait,
+        }
+    }
+
+    fn take(&mut self, bytes: u64) {
+        self.available -= bytes as i64;
+        self.usable -= bytes as i64;
+    }
+}
+
+/// This node's disks, and on a leader the budget for sends.
 ///
 /// Measurements are up to half a second old, so each grants a *limit*: the cost of the sends that were
 /// complete before it, plus the spare bytes that it found.
 #[derive(Default)]
 pub(crate) struct Space {
-    is_full: AtomicBool,
-    /// Bytes until the node is exhausted.
-    available: AtomicI64,
+    capacity: Mutex<Capacity>,
+    pub(crate) is_needed: AtomicBool,
     /// The total cost of the sends that were admitted, and of those that are complete.
     admitted: AtomicU64,
     completed: AtomicU64,
@@ -57,7 +123,7 @@ impl Drop for Admission<'_> {
 }
 
 /// The disk space that a batch takes. A small one is in the entry log too.
-pub(crate) fn cost(len: usize) -> u64 {
+fn cost(len: usize) -> u64 {
     if len < REFERENCE_BYTES as usize { 2 * len as u64 } else { len as u64 }
 }
 
@@ -67,25 +133,12 @@ pub(crate) fn limit(completed: u64, spare_bytes: u64) -> u64 {
 }
 
 impl Space {
-    pub(crate) fn is_full(&self) -> bool {
-        self.is_full.load(Relaxed)
-    }
-
-    pub(crate) fn is_majority_full(&self) -> bool {
-        self.majority_limit.load(Relaxed) == 0
+    pub(crate) fn capacity(&self) -> Capacity {
+        lock(&self.capacity).clone()
     }
 
     pub(crate) fn set_majority_limit(&self, limit: u64) {
         self.majority_limit.store(limit, Relaxed);
-    }
-
-    pub(crate) fn is_exhausted(&self) -> bool {
-        self.available.load(Relaxed) < 0
-    }
-
-    /// The bytes that this node offers for new sends.
-    pub(crate) fn spare_bytes(&self) -> u64 {
-        if self.is_full() { 0 } else { self.available.load(Relaxed).max(0) as u64 }
     }
 
     pub(crate) fn completed(&self) -> u64 {
@@ -99,57 +152,74 @@ impl Space {
         self.admitted.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Admission(self, cost(len)))
     }
 
-    /// Waits until the node is not exhausted or `is_needed`, and accounts for `bytes` from the leader.
-    pub(crate) async fn receive(&self, bytes: u64, is_needed: impl Fn() -> bool) -> io::Result<()> {
-        let began = Instant::now();
-        while self.is_exhausted() && !(began.elapsed() > COMMIT_TIME && is_needed()) {
-            if began.elapsed() > PATIENCE {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            tokio::time::sleep(MEASURE_EVERY).await;
-        }
-        self.available.fetch_sub(bytes as i64, Relaxed);
-        Ok(())
+    pub(crate) fn admit_repair(&self, bytes: u64) -> bool {
+        let mut capacity = lock(&self.capacity);
+        let fits = bytes as i64 <= capacity.available;
+        capacity.take(if fits { bytes } else { 0 });
+        fits
+    }
+
+    /// Decides on `bytes` from the leader, and accounts for them.
+    pub(crate) fn intake(&self, bytes: u64, standing: Standing, level: Level) -> Intake {
+        let mut capacity = lock(&self.capacity);
+        let intake = capacity.intake(bytes, standing, self.is_needed.load(Relaxed), level);
+        capacity.take(if intake == Intake::Store { bytes } else { 0 });
+        intake
     }
 }
 
-/// Measures the disk for one run of the node. Dropping it frees the ballast for the next recovery.
-#[derive(Default)]
+/// Repeats `decide` while it waits, for as long as the leader does.
+pub(crate) async fn await_intake(decide: impl Fn() -> Intake) -> io::Result<Intake> {
+    let began = Instant::now();
+    while began.elapsed() < PATIENCE {
+        match decide() {
+            Intake::Wait => tokio::time::sleep(MEASURE_EVERY).await,
+            intake => return Ok(intake),
+        }
+    }
+    Err(io::ErrorKind::StorageFull.into())
+}
+
+/// Measures the disks for one run of the node. Dropping it frees the ballast for the next recovery.
 pub(crate) struct Gauge {
-    /// The inner `None` means that the file system has refused it.
-    ballast: Option<Option<OwnedFd>>,
+    volumes: Volumes,
+    /// By volume. `None` means that the file system has refused it.
+    ballast: HashMap<PathBuf, Option<OwnedFd>>,
 }
 
 impl Gauge {
-    pub(crate) async fn measure(mut self, data: &Path, space: &Space) -> io::Result<Gauge> {
-        let (data, completed) = (data.to_owned(), space.completed());
+    /// Journals do not grow, so their file system does not count.
+    pub(crate) fn new(data: &Path) -> Gauge {
+        let (dir, data) = (data.join(crate::DIRECTORY), data.to_owned());
+        let volumes = Volumes::new(vec![data.clone(), dir.join(WAL_DIRECTORY)], vec![data, dir]);
+        Gauge { volumes, ballast: HashMap::new() }
+    }
+
+    pub(crate) async fn measure(mut self, store: &Store, space: &Space) -> io::Result<Gauge> {
+        let completed = space.completed();
         let measure = move || {
-            let disk = rustix::fs::statvfs(&data)?;
-            // Some file systems report no size.
-            let free = match disk.f_blocks {
-                0 => u64::MAX,
-                _ => disk.f_bavail.saturating_mul(disk.f_frsize),
-            };
-            let reserve = RESERVE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 8);
-            if free < reserve / 4 {
-                self.ballast = None;
-            } else if free >= reserve + reserve / 4 && self.ballast.is_none() {
-                self.ballast = Some(allocate(&data, BALLAST_BYTES_MAX.min(reserve / 4)).ok());
+            let (volumes, mut held) = (self.volumes.measure(), std::mem::take(&mut self.ballast));
+            for volume @ Volume { path, free_bytes, .. } in &volumes {
+                let quarter = reserve(volume) / 4;
+                let new = || allocate(path, BALLAST_BYTES_MAX.min(quarter)).ok();
+                let kept = held.remove(path).filter(|_| *free_bytes >= quarter);
+                let ballast = kept.or_else(|| (*free_bytes >= 5 * quarter).then(new));
+                self.ballast.extend(ballast.map(|it| (path.clone(), it)));
             }
-            Ok((self, free.min(i64::MAX as u64), reserve))
+            Ok((self, Capacity::of(&volumes)))
         };
-        let (gauge, free, reserve) = crate::sync::blocking(measure).await?;
-        space.is_full.store(free < reserve, Relaxed);
-        space.available.store(free as i64 - reserve as i64 / 2, Relaxed);
-        space.own_limit.store(limit(completed, space.spare_bytes()), Relaxed);
+        let (gauge, mut capacity) = blocking(measure).await?;
+        capacity.take(store.state().unplaced_bytes());
+        space.own_limit.store(limit(completed, capacity.spare_bytes()), Relaxed);
+        *lock(&space.capacity) = capacity;
         Ok(gauge)
     }
 
     /// Runs until the disk fails.
-    pub(crate) async fn watch(mut self, data: &Path, space: &Space) -> io::Result<()> {
+    pub(crate) async fn watch(mut self, store: &Store, space: &Space) -> io::Result<()> {
         loop {
             tokio::time::sleep(MEASURE_EVERY).await;
-            self = self.measure(data, space).await?;
+            self = self.measure(store, space).await?;
         }
     }
 }
@@ -165,6 +235,28 @@ fn allocate(dir: &Path, bytes: u64) -> io::Result<OwnedFd> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_batch_blocks_a_needed_node_unless_it_would_count_as_a_copy() {
+        use Standing::*;
+        // The reserve is 100 bytes, and the batch has 10.
+        let volume = |free_bytes| Volume { path: PathBuf::new(), free_bytes, total_bytes: 800 };
+        for (free, standing) in
+            (0..200).flat_map(|it| [Proposed, Inherited, Committed].map(|s| (it, s)))
+        {
+            let capacity = Capacity::of(&[800, free, 700].map(volume));
+            assert_eq!(capacity.spare_bytes() > 0, free >= 100);
+            for (is_needed, level) in
+                [Level::One, Level::Two].map(|it| [(false, it), (true, it)]).concat()
+            {
+                let intake = capacity.intake(10, standing, is_needed, level);
+                let stores = free >= 50 || (is_needed && standing != Committed && free >= 35);
+                let may_omit = is_needed && standing != Proposed && level == Level::Two;
+                let found = (intake == Intake::Store, intake != Intake::Wait);
+                assert_eq!(found, (stores, stores || may_omit), "{free} {standing:?} {level:?}");
+            }
+        }
+    }
 
     #[test]
     fn sends_count_against_a_limit_until_a_later_measurement_includes_them() {

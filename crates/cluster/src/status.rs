@@ -33,7 +33,7 @@ impl fmt::Display for Role {
 }
 
 /// A node of the cluster, as the one that reports it sees it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Member {
     /// Its id, which is random and belongs to its data directory.
@@ -46,6 +46,9 @@ pub struct Member {
     pub lag: Option<u64>,
     /// True if it was expected to answer in the last seconds, and has not.
     pub is_silent: bool,
+    /// Messages of its applied entries that it has yet to check or to copy. It is not serialized.
+    #[serde(skip)]
+    pub missing_messages: u64,
 }
 
 /// A node's state, up to a tenth of a second old.
@@ -84,6 +87,10 @@ impl Status {
     pub fn leader(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.role == Role::Leader && !member.is_silent)
     }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.role != Role::Learner)
+    }
 }
 
 /// A sentence and a table.
@@ -94,6 +101,11 @@ impl fmt::Display for Status {
         match &self.problem {
             Some(problem) => write!(f, ": {problem}.")?,
             None => write!(f, ".")?,
+        }
+        for Member { id, missing_messages: count, .. } in &self.members {
+            if *count > 0 {
+                write!(f, " Node {id} has {count} messages left to copy.")?;
+            }
         }
         match self.level {
             0 => writeln!(f)?,
@@ -108,7 +120,7 @@ impl fmt::Display for Status {
         };
         let (peers, clients) = (width(|it| &it.peer), width(|it| &it.client));
         write!(f, "{:12}  {:peers$}  {:clients$}  {:8}  LAG", "ID", "PEER", "CLIENT", "ROLE")?;
-        for Member { id, addresses: Addresses { peer, client }, role, lag, is_silent } in
+        for Member { id, addresses: Addresses { peer, client }, role, lag, is_silent, .. } in
             &self.members
         {
             let lag = match lag {

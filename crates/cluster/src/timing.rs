@@ -49,7 +49,7 @@ impl Timing {
             // Until the monitor allows it.
             enable_elect: false,
             enable_pre_vote: Some(true),
-            // A leader that restarts may have lost entries that it has sent, so it needs a new term.
+            // A former leader would campaign at once, even if it is suspect.
             enable_leader_restore: Some(false),
             // A leader without a majority must not keep the followers that it reaches from voting.
             quorum_loss_probe_interval: Some(millis(3 * self.0)),

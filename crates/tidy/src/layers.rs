@@ -65,6 +65,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "retention",
             "coordinator",
             "health",
+            "reports",
             "early_ack",
             "monitor",
             "moves",

@@ -129,7 +129,8 @@ impl Context {
             }
             Ok(Command::Losses(request)) => {
                 let reply = move |context: &Context| {
-                    let reply = execute(&context.client, &context.shared.data, &request);
+                    let Shared { cluster, data, .. } = &*context.shared;
+                    let reply = execute(&context.client, cluster.as_ref(), data, &request);
                     Some(serde_json::to_string(&reply).ok()? + "\n")
                 };
                 return self.reply_later(&peer, reply).unwrap_or_else(|error| refuse(&peer, error));

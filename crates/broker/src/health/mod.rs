@@ -28,6 +28,10 @@ const REASONS_MAX: usize = 20;
 /// A member of a cluster cannot take a bucket over.
 const DIVERGED_MEMBER: &str = "the bucket holds other messages; start this node on an empty \
     directory and tier prefix, and replace it in the cluster";
+/// Nor can it rebuild its catalog.
+const OUTDATED_MEMBER: &str = "the bucket has a later catalog, so nothing is uploaded; mount any \
+    missing directory and restart, or start this node on an empty directory and tier prefix, and \
+    replace it in the cluster";
 
 /// What readiness depends on besides the engine's statistics.
 #[derive(Default)]
@@ -91,7 +95,10 @@ impl Health {
             !matches!(why, TierError::Unread) || !corelog_cluster::is_member(data)
         };
         reasons.extend(tier.ownership_error().filter(blocks).map(|why| why.to_string()));
-        reasons.extend(tier.is_outdated.then(|| TierError::Outdated.to_string()));
+        reasons.extend(tier.is_outdated.then(|| match corelog_cluster::is_member(data) {
+            true => OUTDATED_MEMBER.to_owned(),
+            false => TierError::Outdated.to_string(),
+        }));
         if tier.lost_files > 0 {
             let reason = "only the bucket has a sound copy of a credential file; remove the file that \
                           the event tier_file_lost names, if it exists, and restart";

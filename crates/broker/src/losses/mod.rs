@@ -77,7 +77,7 @@ pub fn resolve_losses(
     let work = || {
         let engine = offline::open(config, config.tier.open().map_err(failed)?).map_err(failed)?;
         recovery::describe(engine.opened()).iter().for_each(|line| print(line));
-        let ask = |request: Request| service::execute(&engine.client(), data, &request);
+        let ask = |request: Request| service::execute(&engine.client(), None, data, &request);
         // The decisions are durable, so a partition that does not close cleanly is no failure of this command.
         let (began, result) = (Instant::now(), run(options, ask, &print, &confirm, ""));
         if result.is_err() && options.time_limit().is_some_and(|limit| began.elapsed() >= limit) {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use corelog::repair::{Decision, Effective, Loss, LossId, LossState, accept_losses, survey_losses};
 use corelog::{Client, PartitionId};
-use corelog_cluster::{expect_empty_partition, is_member};
+use corelog_cluster::{Cluster, expect_empty_partition, is_member};
+use futures_lite::future::block_on;
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -55,16 +56,23 @@ pub(super) enum Kind {
     Accepted,
 }
 
-pub(crate) fn execute(client: &Client, data: &Path, request: &Request) -> Reply {
+pub(crate) fn execute(
+    client: &Client,
+    cluster: Option<&Cluster>,
+    data: &Path,
+    request: &Request,
+) -> Reply {
     let run = || -> Result<Reply, Box<dyn Error>> {
         Ok(match request {
             Request::List { reads_all, timeout } => {
                 let losses = survey_losses(client, *reads_all, *timeout)?;
                 Reply::Listed(losses.iter().map(|it| row(client, it, is_member(data))).collect())
             }
-            Request::Accept(id) => accept(client, data, &[(id.clone(), None)], None)?.remove(0),
+            Request::Accept(id) => {
+                accept(client, cluster, data, &[(id.clone(), None)], None)?.remove(0)
+            }
             Request::AcceptEach { losses, timeout } => {
-                Reply::Each(accept(client, data, losses, *timeout)?)
+                Reply::Each(accept(client, cluster, data, losses, *timeout)?)
             }
         })
     };
@@ -73,6 +81,7 @@ pub(crate) fn execute(client: &Client, data: &Path, request: &Request) -> Reply 
 
 fn accept(
     client: &Client,
+    cluster: Option<&Cluster>,
     data: &Path,
     losses: &[(String, Option<String>)],
     timeout: Option<Duration>,
@@ -88,7 +97,20 @@ fn accept(
         if is_member { expect_empty_partition(data, incarnation) } else { Ok(()) }
     };
     let outcomes = accept_losses(client, &decisions, timeout, notify_cluster)?;
+    // After a failure the other decisions do not wait for the same peers.
+    let mut replicated = Ok(());
+    let mut replicate = |loss: &LossId| {
+        let (Some(cluster), LossId::Messages(id, offsets)) = (cluster, loss) else { return None };
+        if replicated.is_ok() {
+            replicated = block_on(cluster.replicate_loss(*id, offsets.clone()));
+        }
+        replicated.as_ref().err().map(ToString::to_string)
+    };
     let replies = decisions.iter().zip(outcomes).map(|(decision, outcome)| match outcome {
+        Ok(_) if let Some(why) = replicate(&decision.id) => Reply::Failed(format!(
+            "this node has recorded it, but no majority has ({why}). Run `--losses --full` on the \
+             other nodes, which then adopt it"
+        )),
         Ok(effective) => Reply::Accepted {
             needs_restart: effective == Effective::AfterRestart
                 || (is_member && matches!(decision.id, LossId::Directory(_))),

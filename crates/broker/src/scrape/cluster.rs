@@ -24,6 +24,11 @@ const LAG_BYTES: Metric = (
     Kind::Gauge,
     "Bytes that the leader has applied and this node has not.",
 );
+const MISSING: Metric = (
+    "corelog_broker_cluster_missing_messages",
+    Kind::Gauge,
+    "Messages that this node has yet to check or to copy from its peers.",
+);
 const LEVEL: Metric =
     ("corelog_broker_cluster_level", Kind::Gauge, "The cluster's level, or 0 if it is unknown.");
 const SNAPSHOTS: Metric = (
@@ -57,6 +62,8 @@ pub(super) fn put(families: &Families, cluster: &Cluster) {
     families.put(APPLIED, &[], status.applied);
     families.put(LAG, &[], status.lag);
     families.put(LAG_BYTES, &[], status.lag_bytes);
+    let own = status.members.iter().find(|member| member.id == status.id);
+    families.put(MISSING, &[], own.map_or(0, |own| own.missing_messages));
     families.put(LEVEL, &[], status.level.into());
     families.put(SNAPSHOTS, &[], status.snapshots);
     families.put(PAUSES, &[], status.failures);

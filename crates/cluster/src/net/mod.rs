@@ -16,6 +16,7 @@ pub(crate) mod frame;
 mod lookup;
 pub(crate) mod peers;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -89,12 +90,15 @@ pub(crate) enum Reply {
     Catalog(Vec<u8>),
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Levels {
     /// The cluster's, or 0 if the node does not know it.
     pub(crate) current: u32,
     /// The highest that the node's release supports.
     pub(crate) supported: u32,
+    /// By member, for the fields that a [`Status`](crate::Status) does not serialize.
+    #[serde(with = "crate::codec::trailing")]
+    pub(crate) missing_messages: Option<BTreeMap<u64, u64>>,
 }
 
 /// Makes a request to `address` as the node `from`, or as a command if that is 0. A refusal is an error
@@ -122,7 +126,7 @@ pub(crate) async fn levels(credentials: &Credentials, address: &str) -> io::Resu
         Ok(Reply::Levels(levels)) => Ok(levels),
         Ok(_) => Err(unexpected()),
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Ok(Levels { current: 1, supported: 1 })
+            Ok(Levels { current: 1, supported: 1, missing_messages: None })
         }
         Err(error) => Err(error),
     }

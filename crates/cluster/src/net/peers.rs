@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::auth::Credentials;
-use super::frame::Connection;
-use super::{Call, REDIAL_AFTER, Request, request, unexpected};
-use crate::entry::{Addresses, Batch, LeaderId, Life, LogId};
+use super::frame::{Connection, within};
+use super::{Call, PATIENCE, REDIAL_AFTER, Request, request, unexpected};
+use crate::entry::{Addresses, Batch, Life, LogId};
 use crate::sync::lock;
 use crate::timing::Timing;
 
@@ -34,6 +34,8 @@ pub(crate) enum Query {
     Holdings,
     /// The accepted loss that covers this offset. Older releases close the connection.
     AcceptedLoss(Life, u64),
+    /// Records that this loss was accepted. Older releases close the connection.
+    AdoptLoss(Life, Range<u64>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -75,7 +77,7 @@ pub(crate) struct Report {
 }
 
 /// The part of a report that release 95c94d12 lacks.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Details {
     /// The disk space that it offers for new sends.
     pub(crate) spare_bytes: u64,
@@ -83,6 +85,17 @@ pub(crate) struct Details {
     pub(crate) is_exhausted: bool,
     /// The address that it advertises to clients.
     pub(crate) client: String,
+    #[serde(with = "crate::codec::trailing")]
+    pub(crate) progress: Option<Progress>,
+}
+
+/// The part that release c3648056 lacks too.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Progress {
+    /// Its next entry to apply, and during a snapshot the sum of its committed offsets.
+    pub(crate) position: (u64, u64),
+    pub(crate) missing_messages: u64,
+    pub(crate) problem: Option<String>,
 }
 
 /// It lasts for one run of the node.
@@ -106,8 +119,8 @@ struct Known {
     idle: Vec<(Connection, Instant)>,
     report: Option<(Report, Instant)>,
     round_trips: [Duration; ROUND_TRIPS],
-    /// The term and the send time of the latest append that it has acknowledged.
-    acknowledged: Option<(LeaderId, Instant)>,
+    /// The highest position that it has reported, and since when.
+    advanced: Option<((u64, u64), Instant)>,
 }
 
 impl Peers {
@@ -143,6 +156,10 @@ impl Peers {
         (at.elapsed() < self.timing.silence()).then_some(report)
     }
 
+    pub(crate) fn reports(&self) -> BTreeMap<u64, Report> {
+        self.ids().into_iter().filter_map(|id| Some((id, self.report(id)?))).collect()
+    }
+
     /// The address at which a node is dialled.
     pub(crate) fn address(&self, id: u64) -> Option<String> {
         self.with(id, |known| known.found.as_ref().unwrap_or(&known.recorded).clone())
@@ -171,16 +188,23 @@ impl Peers {
         join_all(probes).await.contains(&Some(()))
     }
 
-    /// The `completed` of a node's last [refresh](Peers::refresh), and its spare bytes. Older releases report none.
-    pub(crate) fn space(&self, id: u64) -> Option<(u64, u64)> {
-        self.with(id, |known| {
-            known.details.as_ref().map(|(it, completed)| (*completed, it.spare_bytes))
-        })?
+    /// A node's last details, with the `completed` of that [refresh](Peers::refresh).
+    pub(crate) fn details(&self, id: u64) -> Option<(Details, u64)> {
+        self.with(id, |known| known.details.clone())?
+    }
+
+    pub(crate) fn is_full(&self, id: u64) -> bool {
+        self.details(id).is_some_and(|(it, _)| it.spare_bytes == 0)
     }
 
     pub(crate) fn is_exhausted(&self, id: u64) -> bool {
-        let reported = self.with(id, |known| Some(known.details.as_ref()?.0.is_exhausted));
-        self.report(id).and(reported.flatten()) == Some(true)
+        self.report(id).and(self.details(id)).is_some_and(|(it, _)| it.is_exhausted)
+    }
+
+    /// The progress of a reachable node, and when it last advanced.
+    pub(crate) fn progress(&self, id: u64) -> Option<(Progress, Instant)> {
+        let progress = self.report(id).and(self.details(id))?.0.progress?;
+        Some((progress, self.with(id, |known| known.advanced)??.1))
     }
 
     /// Bounds a node's current time, unless its clock has jumped since its last report. The node may have
@@ -194,25 +218,15 @@ impl Peers {
 
     /// The round-trip time to the most distant node.
     pub(crate) fn round_trip(&self) -> Duration {
-        let nodes = lock(&self.nodes);
-        nodes
-            .values()
-            .filter_map(|known| known.round_trips.into_iter().min())
-            .max()
-            .unwrap_or_default()
+        let shortest = |known: &Known| known.round_trips.into_iter().min();
+        lock(&self.nodes).values().filter_map(shortest).max().unwrap_or_default()
     }
 
-    /// The node has accepted `leader` in a request that was `sent` then.
-    pub(crate) fn acknowledge(&self, id: u64, leader: LeaderId, sent: Instant) {
-        self.with(id, |known| known.acknowledged = known.acknowledged.max(Some((leader, sent))));
-    }
-
-    /// Until when the node votes for no rival of `leader`.
-    pub(crate) fn lease(&self, id: u64, leader: LeaderId) -> Option<Instant> {
-        let (acknowledged, report) = self.with(id, |known| (known.acknowledged, known.report))?;
-        let (_, sent) = acknowledged.filter(|(accepted, _)| *accepted == leader)?;
+    /// For how long after a request that it has acknowledged the node votes for no rival.
+    pub(crate) fn lease(&self, id: u64) -> Duration {
+        let Some(report) = self.with(id, |known| known.report) else { return self.timing.lease() };
         let theirs = report.map(|(it, _)| Timing(Duration::from_millis(it.election_timeout_ms)));
-        Some(sent + theirs.unwrap_or(Timing::DEFAULT).min(self.timing).lease())
+        theirs.unwrap_or(Timing::DEFAULT).min(self.timing).lease()
     }
 
     /// Asks a node for its report. This node has applied the entries below `applied`, and `completed` is the
@@ -223,6 +237,10 @@ impl Peers {
         {
             self.with(id, |known| {
                 known.report = Some((report, Instant::now()));
+                let position = details.as_ref().and_then(|it| Some(it.progress.as_ref()?.position));
+                if position > known.advanced.map(|it| it.0) {
+                    known.advanced = position.zip(Some(Instant::now()));
+                }
                 known.details = details.zip(Some(completed));
                 known.round_trips.rotate_right(1);
                 known.round_trips[0] = time;
@@ -246,24 +264,30 @@ impl Peers {
         ids.sort_by_cached_key(|id| self.report(*id).is_none());
         for id in ids {
             let unavailable = |why: String| SourceError::Unavailable(format!("node {id}: {why}"));
-            refusals.push(match self.query(id, query).await.map(|(response, _)| response) {
-                Ok(Response::Batches(bytes)) => return Ok(bytes),
-                Ok(Response::Deleted) => SourceError::Deleted,
-                Ok(Response::Damaged) => SourceError::Damaged,
-                Ok(Response::Behind) => SourceError::Behind,
-                Ok(Response::Failed(why)) => unavailable(why),
-                Ok(_) => unavailable(unexpected().to_string()),
-                Err(error) => unavailable(error.to_string()),
-            });
+            refusals.push((
+                id,
+                match self.query(id, query).await.map(|(response, _)| response) {
+                    Ok(Response::Batches(bytes)) => return Ok(bytes),
+                    Ok(Response::Deleted) => SourceError::Deleted,
+                    Ok(Response::Damaged) => SourceError::Damaged,
+                    Ok(Response::Behind) => SourceError::Behind,
+                    Ok(Response::Failed(why)) => unavailable(why),
+                    Ok(_) => unavailable(unexpected().to_string()),
+                    Err(error) => unavailable(error.to_string()),
+                },
+            ));
         }
-        // A node that is down must not keep a repair from using what the others have.
-        let rank = |why: &SourceError| match why {
-            SourceError::Behind if matches!(query, Query::Committed(..)) => 0,
-            SourceError::Damaged | SourceError::Deleted => 1,
-            SourceError::Unavailable(_) => 2,
-            _ => 3,
+        // A node that is down must not keep a repair from using what the others have. One that is up and
+        // has failed to read must not pass for one without the batches.
+        let is_committed = matches!(query, Query::Committed(..));
+        let rank = |(id, why): &(u64, SourceError)| match why {
+            SourceError::Unavailable(_) if is_committed && self.report(*id).is_some() => 0,
+            SourceError::Behind if is_committed => 1,
+            SourceError::Damaged | SourceError::Deleted => 2,
+            SourceError::Unavailable(_) => 3,
+            _ => 4,
         };
-        Err(refusals.into_iter().min_by_key(rank).unwrap_or(SourceError::Behind))
+        Err(refusals.into_iter().min_by_key(rank).map_or(SourceError::Behind, |it| it.1))
     }
 
     /// The loss at `offset` that any node has accepted. It is `None` only if all of them could tell.
@@ -275,15 +299,32 @@ impl Peers {
         let (_turn, mut ids, mut result) = (self.reads.acquire().await, self.ids(), Ok(None));
         ids.sort_by_cached_key(|id| self.report(*id).is_none());
         for id in ids {
-            let why = match self.query(id, &Query::AcceptedLoss(life, offset)).await {
-                Ok((Response::AcceptedLoss(None), _)) => continue,
-                Ok((Response::AcceptedLoss(found), _)) => return Ok(found),
-                Ok(_) => "has not caught up".to_owned(),
-                Err(error) => format!("is down or runs an older release: {error}"),
-            };
-            result = Err(SourceError::Unavailable(format!("node {id} {why}")));
+            match self.query_loss(id, &Query::AcceptedLoss(life, offset)).await {
+                Ok(None) => {}
+                Ok(found) => return Ok(found),
+                Err(why) => result = Err(SourceError::Unavailable(why)),
+            }
         }
         result
+    }
+
+    /// The error names the node and the remedy.
+    pub(crate) async fn query_loss(
+        &self,
+        id: u64,
+        query: &Query,
+    ) -> Result<Option<Range<u64>>, String> {
+        // A silent node is named before the engine gives up on all of them.
+        let timeout = self.report(id).map_or(Duration::from_secs(1), |_| PATIENCE);
+        match within(timeout, self.query(id, query)).await {
+            Ok((Response::AcceptedLoss(found), _)) => Ok(found),
+            Ok((Response::Failed(why), _)) => Err(format!("node {id}: {why}")),
+            Ok(_) => Err(format!("node {id} has not caught up; see its /ready")),
+            Err(error) => Err(format!(
+                "node {id} is down or runs an older release ({error}); start or upgrade it, or run \
+                 `--cluster remove {id}` if it is lost for good"
+            )),
+        }
     }
 
     /// Opens a connection for queries. Only the node `id` of this cluster accepts it.

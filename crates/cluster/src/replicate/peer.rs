@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
@@ -13,11 +13,10 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use tokio::sync::{Semaphore, mpsc};
-use tokio::task::JoinHandle;
 
 use super::{commits, snapshot};
 use crate::codec::Coded;
@@ -32,14 +31,8 @@ const WINDOW_BYTES: usize = 16 << 20;
 /// Likewise, requests.
 const WINDOW_REQUESTS: usize = 32;
 
-type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
-
-#[derive(PartialEq, Eq)]
-enum Ended {
-    Complete,
-    /// The requests continue on a new connection, before the follower closes this one.
-    Quiet,
-}
+type Voted = Result<VoteResponse<Types>, RPCError<Types>>;
+type Appended = Result<AppendResult<Types>, RPCError<Types>>;
 
 pub(crate) struct Network {
     pub(crate) shared: Arc<Shared>,
@@ -52,38 +45,28 @@ impl RaftNetworkFactory<Types> for Network {
     async fn new_client(&mut self, id: u64, node: &Addresses) -> Peer {
         let (shared, store, address) =
             (Arc::clone(&self.shared), self.store.clone(), node.peer.clone());
-        Peer { target: Target { shared, store, id, address }, idle: None, dialling: None }
+        Peer { shared, store, id, address, idle: None }
     }
-}
-
-#[derive(Clone)]
-struct Target {
-    shared: Arc<Shared>,
-    store: Store,
-    id: u64,
-    address: String,
 }
 
 /// openraft has one for heartbeats, one for entries and one for snapshots, so neither waits for another.
 pub(crate) struct Peer {
-    target: Target,
+    shared: Arc<Shared>,
+    store: Store,
+    id: u64,
+    address: String,
     /// A connection for appends that has nothing in flight.
     idle: Option<(Connection, Instant)>,
-    /// It outlives a heartbeat, whose deadline may be shorter than a handshake.
-    dialling: Option<JoinHandle<io::Result<(Reply, Connection)>>>,
 }
 
-impl Target {
-    async fn call(self, call: Call) -> io::Result<(Reply, Connection)> {
-        let (from, cluster) = {
-            let state = self.store.state();
-            (state.own.id, state.own.cluster.unwrap_or_default())
-        };
-        let call = Request::Raft { cluster, target: self.id, call };
+impl Peer {
+    async fn call(&self, call: Call) -> io::Result<(Reply, Connection)> {
+        let (cluster, from) = self.store.identity();
+        let call = Request::Raft { cluster: cluster.unwrap_or_default(), target: self.id, call };
         request(&self.shared.options.credentials, from, &self.address(), &call, PATIENCE).await
     }
 
-    /// openraft keeps its clients when a member's address changes.
+    /// A member may have been found at another address than the recorded one.
     fn address(&self) -> String {
         self.store.peers.address(self.id).unwrap_or_else(|| self.address.clone())
     }
@@ -93,36 +76,31 @@ impl Target {
         Unreachable::new(error).into()
     }
 
-    async fn vote(&self, call: Call) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        match self.clone().call(call).await {
+    async fn request_vote(&self, call: Call) -> Voted {
+        match self.call(call).await {
             Ok((Reply::Vote(response), _)) => Ok(response),
             other => Err(self.failed(&other.err().unwrap_or_else(unexpected))),
         }
     }
-}
 
-impl Peer {
-    async fn connection(&mut self) -> io::Result<Connection> {
-        if let Some((connection, _)) =
-            self.idle.take().filter(|(_, at)| at.elapsed() < *REDIAL_AFTER)
-        {
-            return Ok(connection);
-        }
-        let dial = || tokio::spawn(self.target.clone().call(Call::Appends));
-        let dialled = self.dialling.get_or_insert_with(dial).await;
-        self.dialling = None;
-        Ok(dialled??.1)
-    }
-
-    /// Sends `requests` without waiting for the responses, which go to `responses` in order.
+    /// Sends `requests` without waiting for the responses, which go to `responses` in order. True if they
+    /// have paused, and continue on a new connection before the follower closes this one. The error is the
+    /// last response: a rejection or a failure.
     async fn pipeline(
         &mut self,
         mut requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
         responses: &mpsc::Sender<Appended>,
-    ) -> io::Result<Ended> {
-        let mut connection = self.connection().await?;
-        let (Connection { reader, writer }, window) =
-            (&mut connection, Semaphore::new(WINDOW_BYTES));
+    ) -> Result<bool, Appended> {
+        let idle = self.idle.take().filter(|(_, at)| at.elapsed() < *REDIAL_AFTER);
+        let failed = |error: io::Error| Err(self.failed(&error));
+        // A reused connection may be dead, and openraft sends no heartbeat until the last one has ended.
+        let heartbeat_time = idle.as_ref().map(|_| self.shared.timing().lease() / 2);
+        let mut connection = match idle {
+            Some((connection, _)) => connection,
+            None => self.call(Call::Appends).await.map_err(failed)?.1,
+        };
+        let Connection { reader, writer } = &mut connection;
+        let window = Semaphore::new(WINDOW_BYTES);
         let (sent, mut awaited) = mpsc::channel(WINDOW_REQUESTS);
         let send = async {
             let sent = sent;
@@ -130,47 +108,39 @@ impl Peer {
                 let request = match tokio::time::timeout(*REDIAL_AFTER, requests.next()).await {
                     Ok(Some(request)) => Coded(request),
                     Ok(None) => break,
-                    Err(_) => return Ok(Ended::Quiet),
+                    Err(_) => return Ok(true),
                 };
                 // openraft purges no entry that a stream has yet to send.
-                let overdue = self.target.store.state().overdue_below;
-                if request.0.entries.first().is_some_and(|first| first.log_id.index < overdue) {
-                    return Err(io::Error::other(
-                        "it lags too far for the log, and gets a snapshot",
-                    ));
+                let (entries, overdue) = (&request.0.entries, self.store.state().overdue_below);
+                if entries.first().is_some_and(|first| first.log_id.index < overdue) {
+                    let why = "it lags too far for the log, and gets a snapshot";
+                    return Err(failed(io::Error::other(why)));
                 }
-                let bytes: usize = request.0.entries.iter().map(|entry| weight(entry, true)).sum();
-                let room = window.acquire_many(bytes.min(WINDOW_BYTES) as u32).await;
-                let bodies: Vec<&[u8]> = request
-                    .0
-                    .entries
-                    .iter()
-                    .filter_map(|entry| batch_of(entry)?.body.as_deref())
-                    .collect();
-                let sent_at = Instant::now();
-                writer.send(&request, &bodies, PATIENCE).await?;
-                turn.send((room, request.0.vote.leader_id, sent_at));
+                let bytes: usize = entries.iter().map(|entry| weight(entry, true)).sum();
+                let permit = window.acquire_many(bytes.min(WINDOW_BYTES) as u32).await;
+                let bodies = entries.iter().filter_map(|entry| batch_of(entry)?.body.as_deref());
+                let bodies: Vec<&[u8]> = bodies.collect();
+                writer.send(&request, &bodies, PATIENCE).await.map_err(failed)?;
+                turn.send((permit, heartbeat_time.filter(|_| entries.is_empty())));
             }
-            Ok(Ended::Complete)
+            Ok(false)
         };
         let receive = async {
-            while let Some((_room, leader, sent_at)) = awaited.recv().await {
-                let Coded::<StreamAppendResult<Types>>(response) = reader.receive(PATIENCE).await?;
-                if !matches!(response, Err(StreamAppendError::HigherVote(_))) {
-                    self.target.store.peers.acknowledge(self.target.id, leader, sent_at);
-                }
-                let is_rejected = response.is_err();
-                let _ = responses.send(Ok(response)).await;
-                if is_rejected {
-                    // The follower closes the connection, and openraft drops this.
-                    std::future::pending::<()>().await;
+            while let Some((_permit, short)) = awaited.recv().await {
+                match reader.receive(short.unwrap_or(PATIENCE)).await {
+                    Ok(Coded(matched @ Ok(_))) => drop(responses.send(Ok(matched)).await),
+                    Ok(Coded(rejected)) => return Err(Ok(rejected)),
+                    Err(error) if short.is_some() => {
+                        return Err(Err(Unreachable::new(&error).into()));
+                    }
+                    Err(error) => return Err(failed(error)),
                 }
             }
             Ok(())
         };
-        let (ended, ()) = tokio::try_join!(send, receive)?;
-        self.idle = (ended == Ended::Complete).then(|| (connection, Instant::now()));
-        Ok(ended)
+        let (has_paused, ()) = tokio::try_join!(send, receive)?;
+        self.idle = (!has_paused).then(|| (connection, Instant::now()));
+        Ok(has_paused)
     }
 }
 
@@ -185,43 +155,27 @@ impl NetStreamAppend<Types> for Peer {
     {
         let (responses, mut received) = mpsc::channel(WINDOW_REQUESTS);
         let drive = stream::once(async move {
-            let mut requests = commits::paced(requests).boxed();
-            let mut ended = Ok(Ended::Quiet);
-            while matches!(ended, Ok(Ended::Quiet)) {
+            let (mut requests, mut ended) = (commits::paced(requests).boxed(), Ok(true));
+            while matches!(ended, Ok(true)) {
                 ended = self.pipeline(&mut requests, &responses).await;
             }
-            if let Err(error) = ended {
-                let _ = responses.send(Err(self.target.failed(&error))).await;
+            if let Err(last) = ended {
+                let _ = responses.send(last).await;
             }
         });
         let received = stream::poll_fn(move |context| received.poll_recv(context));
-        let both = stream::select(received, drive.filter_map(|()| async { None }));
-        // Nothing follows an error or a rejection.
-        let output = stream::unfold(Some(both.boxed()), |both| async {
-            let mut both = both?;
-            let next: Appended = both.next().await?;
-            let rest = matches!(next, Ok(Ok(_))).then_some(both);
-            Some((next, rest))
-        });
-        Box::pin(async { Ok(output.boxed()) })
+        let both = stream::select(received, drive.filter_map(|()| async { None })).boxed();
+        Box::pin(async { Ok(both) })
     }
 }
 
 impl NetVote<Types> for Peer {
-    async fn vote(
-        &mut self,
-        request: VoteRequest<Types>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.target.vote(Call::Vote(request)).await
+    async fn vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Voted {
+        self.request_vote(Call::Vote(request)).await
     }
 
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<Types>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.target.vote(Call::PreVote(request)).await
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, _: RPCOption) -> Voted {
+        self.request_vote(Call::PreVote(request)).await
     }
 }
 
@@ -231,9 +185,9 @@ impl NetTransferLeader<Types> for Peer {
         request: TransferLeaderRequest<Types>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
-        match self.target.clone().call(Call::Transfer(request)).await {
+        match self.call(Call::Transfer(request)).await {
             Ok((Reply::Transfer(response), _)) => Ok(response),
-            other => Err(self.target.failed(&other.err().unwrap_or_else(unexpected))),
+            other => Err(self.failed(&other.err().unwrap_or_else(unexpected))),
         }
     }
 }
@@ -249,13 +203,13 @@ impl NetSnapshot<Types> for Peer {
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let send = async {
-            let level = self.target.store.state().level;
+            let level = self.store.state().level;
             let call = if level == Level::One { Call::Snapshot } else { Call::SnapshotWithStarts };
-            let (_, connection) = self.target.clone().call(call).await?;
-            snapshot::send(connection, &self.target.store, vote, &snapshot.snapshot, level).await
+            let (_, connection) = self.call(call).await?;
+            snapshot::send(connection, &self.store, vote, &snapshot.snapshot, level).await
         };
         tokio::select! {
-            sent = send => sent.map_err(|error| self.target.failed(&error).into()),
+            sent = send => sent.map_err(|error| self.failed(&error).into()),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
@@ -263,6 +217,6 @@ impl NetSnapshot<Types> for Peer {
 
 impl NetBackoff<Types> for Peer {
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(Duration::from_millis(200))))
+        None
     }
 }

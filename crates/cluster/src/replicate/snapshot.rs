@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corelog::format::{BATCH_BYTES_MAX, BatchHeader};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use serde::{Deserialize, Serialize};
 
 use crate::codec::Coded;
@@ -15,6 +16,7 @@ use crate::events;
 use crate::net::frame::Connection;
 use crate::net::unexpected;
 use crate::shared::Running;
+use crate::space::{Intake, Standing, await_intake};
 use crate::store::{Checkpoint, Fetched, Store};
 
 /// Each side may have to wait for its disk or its object store.
@@ -37,6 +39,10 @@ pub(crate) enum Sent {
 /// The offset from which each life is wanted, or the vote of a later leader.
 pub(crate) type Wanted = Result<Vec<u64>, Coded<Vote>>;
 
+/// Follows [`Wanted`] if the receiver lacks space: the offset up to which it wants each life.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Ends(#[serde(with = "crate::codec::trailing")] pub(crate) Option<Vec<u64>>);
+
 pub(crate) async fn send(
     Connection { mut reader, mut writer }: Connection,
     store: &Store,
@@ -48,16 +54,19 @@ pub(crate) async fn send(
     if level >= Level::Two {
         writer.send(&snapshot.starts, &[], PATIENCE).await?;
     }
-    let wanted = match reader.receive::<Wanted>(PATIENCE).await? {
+    let (wanted, Ends(ends)): (Wanted, Ends) = reader.receive(PATIENCE).await?;
+    let wanted = match wanted {
         Ok(wanted) if wanted.len() == snapshot.lives.len() => wanted,
         Ok(_) => return Err(unexpected()),
         Err(Coded(later)) => return Ok(SnapshotResponse::new(later)),
     };
+    let mut ends = ends.into_iter().flatten();
     for ((life, end, _), mut next) in snapshot.lives.iter().zip(wanted) {
-        while next < end.offset {
+        let end = end.offset.min(ends.next().unwrap_or(u64::MAX));
+        while next < end {
             next = match store.read_committed(*life, next, CHUNK_BYTES).await? {
                 Fetched::Batches(mut batches) => {
-                    batches.retain(|(header, _)| header.base_offset < end.offset);
+                    batches.retain(|(header, _)| header.base_offset < end);
                     let bodies: Vec<&[u8]> = batches.iter().map(|(_, body)| &body[..]).collect();
                     let lens = bodies.iter().map(|body| body.len() as u32).collect();
                     writer.send(&Sent::Batches(*life, lens), &bodies, PATIENCE).await?;
@@ -74,13 +83,11 @@ pub(crate) async fn send(
                     )));
                 }
                 Fetched::Deleted(start) => {
-                    writer.send(&Sent::Start(*life, start.min(end.offset)), &[], PATIENCE).await?;
+                    writer.send(&Sent::Start(*life, start.min(end)), &[], PATIENCE).await?;
                     start
                 }
                 Fetched::Missing(resume) => {
-                    writer
-                        .send(&Sent::Gap(*life, next..resume.min(end.offset)), &[], PATIENCE)
-                        .await?;
+                    writer.send(&Sent::Gap(*life, next..resume.min(end)), &[], PATIENCE).await?;
                     resume.max(next + 1)
                 }
             };
@@ -102,18 +109,24 @@ pub(crate) async fn receive(
         snapshot.starts = reader.receive(PATIENCE).await?;
     }
     // From here on, no earlier leader can append entries that contradict what is staged.
-    // With the commit, a node that already has these entries from this leader applies them. Otherwise
-    // openraft before 0.10.2 installs the snapshot, and forgets that it has submitted the later entries.
-    let leader_commit = snapshot.meta.last_log_id;
     let greeting =
-        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit };
-    if let AppendEntriesResponse::HigherVote(later) =
+        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+    if let Err(AppendError::HigherVote(later)) =
         raft.append_entries(greeting).await.map_err(io::Error::other)?
     {
         return writer.send(&Wanted::Err(Coded(later)), &[], PATIENCE).await;
     }
     node.shared.events.snapshot_started(snapshot.lives.len());
-    writer.send(&Wanted::Ok(store.begin_staging(&snapshot).await?), &[], PATIENCE).await?;
+    let (wanted, space) = (store.begin_staging(&snapshot).await?, &node.shared.space);
+    let intake = |bytes| space.intake(bytes, Standing::Committed, level);
+    let (held, mut ends) = (|life| store.with_track(life, |track| track.held()), None);
+    if intake(0) == Intake::Omit {
+        store.stage_deletions(&snapshot).await?;
+        // A hole would replace the hidden batches, so those are compared first. That takes no space.
+        ends = Some(snapshot.lives.iter().map(|(life, ..)| held(*life)).collect());
+    }
+    let has_ends = ends.is_some();
+    writer.send(&(Wanted::Ok(wanted), Ends(ends)), &[], PATIENCE).await?;
     let mut bytes = 0;
     let infer_start = |life: Life, next: u64| {
         if level == Level::One && next > store.with_track(life, |track| track.committed) {
@@ -141,12 +154,19 @@ pub(crate) async fn receive(
         for len in lens {
             batches.push(reader.batch(len).await?);
         }
-        if node.shared.space.is_exhausted() {
-            store.stage_deletions(&snapshot).await?;
+        let base = |batch: Option<&Bytes>| Some(BatchHeader::parse(batch?).ok()?.base_offset);
+        let (first, last) =
+            base(batches.first()).zip(base(batches.last())).ok_or_else(unexpected)?;
+        if !has_ends || last >= held(life) {
+            if space.capacity().is_exhausted() {
+                store.stage_deletions(&snapshot).await?;
+            }
+            if await_intake(|| intake(chunk)).await? == Intake::Omit {
+                // The next transfer leaves out the rest.
+                return Err(io::ErrorKind::StorageFull.into());
+            }
         }
-        node.shared.space.receive(chunk, || false).await?;
-        let first = BatchHeader::parse(batches.first().ok_or_else(unexpected)?);
-        infer_start(life, first.map_err(io::Error::other)?.base_offset);
+        infer_start(life, first);
         store.stage(life, batches).await?;
         if (bytes + chunk) / SETTLE_BYTES > bytes / SETTLE_BYTES {
             store.settle_staged().await?;

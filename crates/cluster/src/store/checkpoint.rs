@@ -143,6 +143,8 @@ impl Store {
             if !self.is_current(*life) {
                 return track.tail != track.applied;
             }
+            let ends = [track.applied.offset, track.committed, track.stored];
+            assert!(ends.is_sorted(), "{}: applied, committed and stored are {ends:?}", life.id());
             track.offsets.retain(|who, _| self.exists(*life, *who));
             starts.extend((track.start > 0).then_some((*life, track.start)));
             lives.extend(

@@ -1,10 +1,12 @@
 //! Reads batches from this node's partitions or from a peer's, and for a peer.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use corelog::Poll;
 use corelog::format::{BatchHeader, UnverifiedBatch};
+use corelog::stats::Condition;
 
 use super::Store;
 use super::calls::{damage_end, failed, retry};
@@ -119,6 +121,28 @@ impl Store {
             Ok(all) => Response::AcceptedLoss(all.into_iter().find(|it| it.contains(&offset))),
             Err(error) => Response::Failed(error.to_string()),
         }
+    }
+
+    /// Responds to [`Query::AdoptLoss`].
+    pub(crate) async fn adopt_loss(&self, life: Life, offsets: Range<u64>) -> Response {
+        let Some(log) = self.log(life) else { return Response::Behind };
+        match retry(|| log.adopt_loss(offsets.clone())).await {
+            Ok(()) => Response::AcceptedLoss(Some(offsets)),
+            Err(error) => Response::Failed(error.to_string()),
+        }
+    }
+
+    /// Has the engine count the messages that it has yet to check or copy.
+    pub(crate) async fn count_missing(&self) -> io::Result<()> {
+        let before = self.state().missing_messages;
+        let stats = retry(|| self.client.stats()).await.map_err(io::Error::other)?;
+        let all = || stats.shards.iter().flat_map(|shard| &shard.partitions).map(|(_, it)| it);
+        // A partition that is being reopened has forgotten its holes.
+        let least = if all().any(|it| it.condition == Condition::Closed) { before } else { 0 };
+        let counted = least.max(all().map(|it| it.missing_messages).sum());
+        let mut state = self.state();
+        state.missing_messages = state.missing_messages - before + counted;
+        Ok(())
     }
 
     /// Responds to [`Query::Batch`]. `Damaged` and `Deleted` mean that this node has the entry.

@@ -53,6 +53,7 @@ impl RaftLogStorage<Types> for Store {
                 }
                 other => other,
             };
+            assert!(!state.slots.contains_key(&entry.log_id.index), "{} overwrites", entry.log_id);
             indexes.push(entry.log_id.index);
             state.push(Slot { entry, at: None, is_inline: false });
         }
@@ -109,7 +110,10 @@ impl Store {
         let save = async {
             let (mut wal, mut pending) = (self.disk.lock().await, Pending::default());
             let mut own = self.state().own.clone();
+            let (id, term) = (own.id, own.vote.map(|it| it.leader_id));
             change(&mut own);
+            assert!([0, own.id].contains(&id), "the node's id changes");
+            assert!(own.vote.map(|it| it.leader_id) >= term, "the node's vote goes back");
             let at = wal.own(&own, &mut pending).await?;
             wal.write(&mut pending).await?;
             pending.finish(self).await?;

@@ -82,7 +82,8 @@ impl Store {
                 }
                 _ => self.apply_one(entry, responder.is_some(), &mut touched, &mut pending).await?,
             });
-            self.state().applied.last_log_id = Some(entry.log_id);
+            let before = self.state().applied.last_log_id.replace(entry.log_id);
+            assert!(before < Some(entry.log_id), "{} is applied out of order", entry.log_id);
         }
         self.show(&mut touched, &mut pending).await?;
         drop(disk);

@@ -34,6 +34,7 @@
 //! 5. No follower holds back retention or deletions. An entry whose batch they removed is sent *hollow*.
 //! 6. At level 2, only a committed start deletes. Committed offsets that are missing above it are a hole,
 //!    which the engine repairs from the peers.
+//! 7. A follower without space makes an entry hollow only if no acknowledgement depends on its copy.
 
 mod calls;
 mod checkpoint;
@@ -73,7 +74,7 @@ pub(crate) use checkpoint::{Checkpoint, NAMES as CHECKPOINT_FILES, Snapshot};
 pub(crate) use copies::{Fetched, whole_batches};
 pub(crate) use history::History;
 pub(crate) use shortened::mark_lost;
-pub(crate) use wal_files::open as open_wal;
+pub(crate) use wal_files::{NAME as WAL_DIRECTORY, open as open_wal};
 pub(crate) use writer::REFERENCE_BYTES;
 
 use self::state::{State, Track};
@@ -119,6 +120,12 @@ impl std::ops::Deref for Store {
 impl Store {
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+
+    /// This node's cluster and id.
+    pub(crate) fn identity(&self) -> (Option<u128>, u64) {
+        let state = self.state();
+        (state.own.cluster, state.own.id)
     }
 
     pub(crate) fn with_track<T>(&self, life: Life, access: impl FnOnce(&mut Track) -> T) -> T {

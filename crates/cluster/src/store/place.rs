@@ -1,6 +1,7 @@
 //! Puts batches into their partitions, and takes them out again. The caller holds the `disk` lock.
 
 use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 use corelog::Ack;
@@ -78,7 +79,8 @@ impl Store {
     ) {
         let log = self.client.log(life.id());
         pending.submit(Some(life), || log.append_stamped(body.clone(), ack)).await;
-        self.state().track(life).stored = end;
+        let before = std::mem::replace(&mut self.state().track(life).stored, end);
+        assert!(before < end, "{}: the batch below {end} is stored twice", life.id());
     }
 
     /// Continues at `offset` after hollow entries, if the partition ends below it.
@@ -96,6 +98,8 @@ impl Store {
 
     /// Drops all batches and continues at `start`, below which everything is committed and deleted.
     pub(super) async fn reset(&self, life: Life, start: u64) -> io::Result<()> {
+        let is_decided = self.with_track(life, |track| start <= track.start);
+        assert!(is_decided || self.state().level == Level::One, "no start deletes up to {start}");
         retry(|| self.client.log(life.id()).reset_to(start)).await.map_err(failed(life))?;
         self.with_track(life, |it| {
             (it.stored, it.committed, it.unconfirmed_end) = (start, start, 0)
@@ -107,18 +111,24 @@ impl Store {
     pub(super) async fn leave_hole(&self, life: Life, end: u64) -> io::Result<()> {
         let stored = self.state().track(life).stored;
         if stored < end {
-            retry(|| self.client.log(life.id()).expect_offsets(stored..end))
-                .await
-                .map_err(failed(life))?;
+            self.expect(life, stored..end).await?;
             self.state().track(life).stored = end;
         }
+        Ok(())
+    }
+
+    /// Makes `offsets` a hole, which counts as missing from now on.
+    pub(super) async fn expect(&self, life: Life, offsets: Range<u64>) -> io::Result<()> {
+        let log = self.client.log(life.id());
+        retry(|| log.expect_offsets(offsets.clone())).await.map_err(failed(life))?;
+        self.state().missing_messages += offsets.end - offsets.start;
         Ok(())
     }
 
     /// Compares `batch` with what its partition holds at its offsets.
     pub(super) async fn compare(&self, batch: &Batch) -> io::Result<Comparison> {
         let (life, end) = (batch.life, batch.end.offset);
-        if self.with_track(life, |track| track.stored.max(track.unconfirmed_end)) < end {
+        if self.with_track(life, |track| track.held()) < end {
             return Ok(Comparison::Different);
         }
         // It may still be on its way to the partition.
@@ -165,11 +175,7 @@ impl Store {
 
     pub(super) async fn cut(&self, life: Life, mut end: u64) -> io::Result<()> {
         let (log, committed) = (self.client.log(life.id()), self.state().track(life).committed);
-        assert!(
-            end >= committed,
-            "{}: a truncation at {end} would remove committed batches",
-            life.id()
-        );
+        assert!(end >= committed, "{}: committed batches are truncated at {end}", life.id());
         loop {
             match retry(|| log.truncate_to(end)).await {
                 Ok(_) => break,

@@ -37,10 +37,10 @@ fn not_opened(life: Life, error: ControlError) -> io::Error {
         && let FailureReason::Open(cause) = &failure.reason
         && matches!(**cause, OpenError::Missing { .. })
     {
-        return damaged(format!(
-            "the directory of {} is missing; check that it is mounted",
-            life.id()
-        ));
+        let why = "its directory is missing; mount it and restart. If its volume is lost, remove the \
+                   link to it and restart, which copies the messages from the peers; a node without peers \
+                   accepts the loss with `corelog-broker --losses`";
+        return failed(life)(why);
     }
     failed(life)(error)
 }

@@ -79,8 +79,7 @@ impl Store {
         let (_disk, mut pending) = (self.disk.lock().await, Pending::default());
         let delete = async {
             for &(life, start) in snapshot.starts.iter().flatten() {
-                let (committed, held) =
-                    self.with_track(life, |it| (it.committed, it.stored.max(it.unconfirmed_end)));
+                let (committed, held) = self.with_track(life, |it| (it.committed, it.held()));
                 // Hidden batches that reach beyond the start may belong to the log.
                 let start = if held > start { start.min(committed) } else { start };
                 if self.is_current(life) {
@@ -119,7 +118,7 @@ impl Store {
             pending.finish(self).await?;
             self.continue_at(life, base).await?;
         }
-        if base < self.with_track(life, |track| track.stored.max(track.unconfirmed_end)) {
+        if base < self.with_track(life, |track| track.held()) {
             self.confirm(&batch).await?;
         }
         if self.state().track(life).stored < end {
@@ -134,7 +133,7 @@ impl Store {
     /// Skips the offsets below `offset` that are not committed here.
     async fn continue_at(&self, life: Life, offset: u64) -> io::Result<()> {
         let (start, committed, held) =
-            self.with_track(life, |it| (it.start, it.committed, it.stored.max(it.unconfirmed_end)));
+            self.with_track(life, |it| (it.start, it.committed, it.held()));
         if offset <= committed {
             return Ok(());
         }
@@ -201,6 +200,7 @@ impl Store {
         self.save(Arc::clone(&snapshot)).await?;
         {
             let mut state = self.state();
+            assert!(state.applied.last_log_id <= snapshot.meta.last_log_id, "a snapshot goes back");
             snapshot.restore(&mut state);
             (state.all_stale_until, state.installed) = (Some(0), state.installed + 1);
         }

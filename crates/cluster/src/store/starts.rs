@@ -121,14 +121,12 @@ impl Store {
             return Ok(());
         }
         let _disk = self.disk.lock().await;
-        self.state().are_starts_unchecked = false;
         for Holding { life, trimmed, stored } in self.holdings().await? {
             if stored.start > trimmed {
-                retry(|| self.client.log(life.id()).expect_offsets(trimmed..stored.start))
-                    .await
-                    .map_err(failed(life))?;
+                self.expect(life, trimmed..stored.start).await?;
             }
         }
+        self.state().are_starts_unchecked = false;
         Ok(())
     }
 }

@@ -66,6 +66,13 @@ pub(crate) struct Track {
     pub(crate) offsets: BTreeMap<Consumer, u64>,
 }
 
+impl Track {
+    /// The partition's end, with the batches that have lost their entries.
+    pub(crate) fn held(&self) -> u64 {
+        self.stored.max(self.unconfirmed_end)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) own: Own,
@@ -96,6 +103,8 @@ pub(crate) struct State {
     pub(super) catalog_end: u64,
     /// A partition may begin above its committed start.
     pub(crate) are_starts_unchecked: bool,
+    /// The engine's last count of the messages to check or copy, plus the holes that were made since.
+    pub(crate) missing_messages: u64,
     /// A change of the catalog waits for a backup.
     pub(crate) awaits_backup: bool,
     /// Followers that need an entry below this index have postponed its purge for too long.
@@ -136,6 +145,15 @@ impl State {
         slots.map(|(_, slot)| weight(&slot.entry, true) as u64).sum()
     }
 
+    /// Bytes that applying the entries will add to the partitions.
+    pub(crate) fn unplaced_bytes(&self) -> u64 {
+        let batches =
+            self.slots.range(self.next_to_apply()..).filter_map(|it| batch_of(&it.1.entry));
+        let stored = |life| self.tracks.get(&life).map_or(0, |track| track.stored);
+        let unplaced = batches.filter(|it| !it.is_hollow && it.base >= stored(it.life));
+        unplaced.map(|it| u64::from(it.len)).sum()
+    }
+
     pub(super) fn push(&mut self, slot: Slot) {
         if let Some(batch) = batch_of(&slot.entry) {
             self.track(batch.life).tail = batch.end;
@@ -151,6 +169,7 @@ impl State {
     /// Drops the entries from `index` on.
     pub(super) fn truncate(&mut self, index: u64) {
         let dropped = self.slots.split_off(&index);
+        assert!(index > self.finished || self.finished == 0, "applied entry {index} is truncated");
         self.uncache(&dropped);
         self.catalog_end = self.catalog_end.min(index);
         self.all_stale_until = self.all_stale_until.map(|until| until.min(index));

@@ -12,7 +12,7 @@ use corelog::{Engine, Limits, Quarantine, TopicConfig, durable};
 use super::wal::{LOG, MIB, Record, SEGMENT_BYTES};
 use crate::{Options, events};
 
-const NAME: &str = "log";
+pub(crate) const NAME: &str = "log";
 
 /// Opens the engine of the entry log in the cluster's folder `dir`.
 pub(crate) fn open(dir: &Path, options: &Options) -> io::Result<Engine> {

@@ -21,9 +21,9 @@ fn a_loss_is_accepted_once_for_all_nodes_and_only_after_all_were_tried() {
     assert!(accept(&nodes, 0).unwrap_err().contains("start this node"));
 
     nodes.start_all(0..2);
-    nodes.settle();
-    assert!(accept(&nodes, 0).unwrap_err().contains("not accepted: 1"));
     nodes.await_log(0, "segment_repaired");
+    assert!(accept(&nodes, 0).unwrap_err().contains("not accepted: 1"));
+    nodes.await_unready(0, &format!("at {} does not respond", nodes.peer(2)));
     let log = nodes.await_log(0, "repair_failed");
     assert!(!log.contains("accept the loss"), "{log}");
 
@@ -37,4 +37,19 @@ fn a_loss_is_accepted_once_for_all_nodes_and_only_after_all_were_tried() {
         nodes.run(&["--data", &node.to_string(), "--losses"]).unwrap();
         nodes.http(node).await_metric("corelog_damaged_segments", |count| count == 0.0);
     }
+}
+
+#[test]
+fn an_accepted_loss_survives_the_node_that_accepted_it() {
+    let mut nodes = formed(&[]);
+    nodes.send_all(0..6, LARGE);
+    nodes.settle();
+    nodes.stop_all();
+    (0..3).for_each(|node| flip(&nodes.data(node), 1));
+    nodes.start_all(0..3);
+    nodes.settle();
+    let leader = nodes.leader();
+    assert!(accept(&nodes, leader).unwrap().contains("Accepted"));
+    nodes.kill(leader);
+    assert_eq!(nodes.consume(0), (vec![0, 2, 3, 4, 5], 0));
 }

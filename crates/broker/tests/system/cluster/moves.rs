@@ -52,3 +52,17 @@ fn add_records_new_addresses_without_a_leader() {
     await_listed(&nodes, &ids[..3]);
     nodes.assert_serves(0..3);
 }
+
+#[test]
+fn add_can_be_sent_to_the_node_that_has_moved() {
+    let mut nodes = formed(&[]);
+    nodes.settle();
+    let ids = listed(&nodes, 3);
+    nodes.kill(2);
+    nodes.commit_entry();
+    nodes.ports[2] = 7;
+    nodes.start(2);
+    nodes.await_unready(2, "if this node has moved, `add` it");
+    nodes.command(2, &["add", &nodes.peer(2)]).unwrap();
+    await_listed(&nodes, &ids);
+}

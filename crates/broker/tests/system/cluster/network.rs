@@ -19,7 +19,7 @@ fn a_long_round_trip_is_named_and_the_advised_timeout_works() {
         nodes.start_all(0..3);
     };
     restart(&mut nodes, "500ms");
-    nodes.await_unready(0, "set cluster_election_timeout to 2s on every node");
+    nodes.await_log(0, "set cluster_election_timeout to 2s on every node");
     restart(&mut nodes, "2s");
     nodes.create(1, &[]);
     nodes.send_all(0..3, 10);

@@ -2,12 +2,15 @@
 
 use std::fs;
 
+use corelog_testkit::wait::until;
+
 use super::formed;
+use super::links::Links;
 use crate::accounts::SECRET;
 use crate::client::{join, name};
 use crate::messages::topic;
 use crate::nodes::Nodes;
-use crate::nodes::segments::LARGE;
+use crate::nodes::segments::{LARGE, PARTITION};
 
 /// Restarts node 2 after `damage`, and waits until it has caught up.
 fn restart_after(nodes: &mut Nodes, damage: impl FnOnce(&Nodes)) {
@@ -80,4 +83,48 @@ fn a_node_that_waits_for_a_catalog_is_alive_but_not_ready() {
     nodes.spawn(2);
     nodes.process(2).await_log("catalog_wanted");
     assert_eq!((nodes.http(2).get("/health").0, nodes.ready(2).0), (200, 503));
+}
+
+#[test]
+fn a_node_is_ready_only_with_its_messages() {
+    let mut nodes = Nodes::new();
+    let links = Links::form(&mut nodes, 3);
+    nodes.create(1, &[]);
+    nodes.send_all(0..6, LARGE);
+    for node in 0..3 {
+        nodes.settle();
+        nodes.stop(node);
+        let leader = nodes.leader();
+        nodes.settle();
+        fs::remove_dir_all(nodes.data(node).join("streams")).unwrap();
+        links.change(|conditions| conditions.drops_batches = true);
+        nodes.start(node);
+        let status = || nodes.command(leader, &["status"]).unwrap();
+        until("what remains", status, |it| it.contains("has 6 messages left to copy"));
+        nodes.await_unready(node, "6 messages left");
+        links.change(|conditions| conditions.drops_batches = false);
+    }
+    nodes.keep_only(2);
+    nodes.assert_serves(0..6);
+}
+
+#[test]
+fn a_volume_that_has_missed_a_purge_gets_advice_that_works_on_a_member() {
+    let mut nodes = formed(&[]);
+    let (streams, volume) = (nodes.path("2/streams"), nodes.path("volume"));
+    nodes.send_all(0..2, LARGE);
+    restart_after(&mut nodes, |_| fs::rename(&streams, &volume).unwrap());
+    nodes.change(135, &topic());
+    nodes.send_all(0..3, LARGE);
+    nodes.settle();
+    nodes.stop(2);
+    fs::remove_dir_all(&streams).unwrap();
+    fs::rename(&volume, &streams).unwrap();
+    nodes.start(2);
+    let advice = nodes.await_unready(2, "move the directory away") + &nodes.stop(2);
+    assert!(!advice.contains("--rebuild-catalog"), "{advice}");
+    fs::rename(nodes.data(2).join(PARTITION), volume).unwrap();
+    nodes.start(2);
+    nodes.keep_only(2);
+    nodes.assert_serves(0..3);
 }

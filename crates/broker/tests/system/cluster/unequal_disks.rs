@@ -3,8 +3,9 @@
 //! A leader admits sends against measurements that are up to half a second old, so it refuses some with
 //! status 58 although there is space.
 
-use std::fs::File;
-use std::path::PathBuf;
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 
 use corelog_testkit::broker::Signal;
 use corelog_testkit::small_disk::{self, Mounted};
@@ -15,9 +16,9 @@ use tempfile::TempDir;
 
 use crate::client::{join, named};
 use crate::launch::directory;
-use crate::messages::{STREAM, block, topic};
+use crate::messages::{ME, STREAM, block, topic};
 use crate::nodes::Nodes;
-use crate::nodes::leader::{Refusal, try_send};
+use crate::nodes::leader::{Refusal, store_body, try_send};
 use crate::nodes::segments::bases;
 
 const DISK_MIB: usize = 64;
@@ -32,12 +33,26 @@ fn disk() -> Disk {
     (small_disk::ext4(dir.path(), DISK_MIB as u64), dir)
 }
 
+/// Leaves this many thousandths of `disk` free. The reserve is 125.
+fn leave(disk: &Path, thousandths: u64) {
+    let (space, taken) = (statvfs(disk).unwrap(), File::create(disk.join("taken")).unwrap());
+    let bytes = (space.f_bavail - space.f_blocks * thousandths / 1000) * space.f_frsize;
+    fallocate(taken, FallocateFlags::empty(), 0, bytes).unwrap();
+}
+
+/// Puts a directory of node 0 on `disk`.
+fn link(nodes: &Nodes, name: &str, disk: &Path) {
+    let link = nodes.data(0).join(name);
+    fs::create_dir_all(link.parent().unwrap()).unwrap();
+    symlink(disk, link).unwrap();
+}
+
 /// The nodes after node 0 have `disks`.
 fn formed(disks: &[Disk], checkpoint: &'static str) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", checkpoint];
     for (((disk, _), _), node) in disks.iter().zip(1..) {
-        std::os::unix::fs::symlink(disk, nodes.data(node)).unwrap();
+        symlink(disk, nodes.data(node)).unwrap();
     }
     nodes.form(3);
     nodes
@@ -111,15 +126,80 @@ fn a_tiered_node_evicts_before_it_refuses_sends() {
     let ((disk, _mounted), _dir) = &disk();
     let mut nodes = Nodes::new();
     nodes.options = vec!["--tier", nodes.path("bucket").display().to_string().leak()];
-    std::os::unix::fs::symlink(disk, nodes.data(0)).unwrap();
+    link(&nodes, "streams", disk);
     nodes.form(1);
     nodes.create(1, &block(&[("segment_size", "1MiB")]));
     nodes.send_all(0..20, LARGE);
-    // Leaves a little less than the reserve of an eighth.
-    let space = statvfs(disk).unwrap();
-    let bytes = (space.f_bavail - space.f_blocks * 2 / 17) * space.f_frsize;
-    fallocate(File::create(disk.join("taken")).unwrap(), FallocateFlags::empty(), 0, bytes)
-        .unwrap();
-    until("an evicted segment", || bases(disk), |bases| !bases.contains(&0));
+    leave(disk, 117);
+    until("an evicted segment", || bases(&nodes.data(0)), |bases| !bases.contains(&0));
     nodes.send_all(20..21, LARGE);
+}
+
+#[test]
+fn every_volume_of_a_node_is_watched() {
+    for name in ["streams", "streams/0/topics/0/partitions/0", "cluster"] {
+        let (((disk, _mounted), _dir), mut nodes) = (&disk(), Nodes::new());
+        link(&nodes, name, disk);
+        nodes.form(1);
+        nodes.create(1, &[]);
+        leave(disk, 100);
+        nodes.await_unready(0, &format!("add space to 0/{name}"));
+        assert_eq!(try_send(&mut nodes.log_in(0), 0, "x"), Err(Refusal::NotAccepted));
+    }
+}
+
+/// Node 1 lacks more than its disk can take, and node 0 is lost.
+fn serve_with_a_full_follower(checkpoint: &'static str, is_restarted: bool) {
+    let disks = [disk()];
+    let (mut nodes, disk) = (formed(&disks, checkpoint), &disks[0].0.0);
+    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.send_all(0..1, LARGE);
+    nodes.settle();
+    leave(disk, 55);
+    nodes.await_unready(1, "full");
+    nodes.send_all(1..20, LARGE);
+    nodes.kill(0);
+    if is_restarted {
+        // It forgets which entries are committed.
+        nodes.kill(2);
+        nodes.start(2);
+    }
+    assert_eq!(nodes.consume(0), ((0..20).collect(), 0));
+    nodes.change(161, &store_body(&ME, 19));
+    nodes.change(138, &join([&topic(), &0_u32.to_le_bytes(), &1_u32.to_le_bytes()]));
+    nodes.await_unready(1, "messages left");
+    nodes.await_unready(2, "sends are refused");
+    fs::remove_file(disk.join("taken")).unwrap();
+    nodes.command(1, &["remove", &nodes.peer(0)]).unwrap();
+    nodes.keep_only(1);
+    nodes.assert_serves(3..20);
+    assert_eq!(nodes.stored(&ME), Some(19));
+}
+
+#[test]
+fn a_full_follower_completes_a_majority_after_a_snapshot() {
+    serve_with_a_full_follower("100ms", false);
+}
+
+#[test]
+fn a_full_follower_completes_a_majority_whose_leader_has_restarted() {
+    serve_with_a_full_follower("1h", true);
+}
+
+#[test]
+fn adding_a_node_whose_disk_is_too_small_ends_with_the_remedy() {
+    let (((disk, _mounted), _dir), mut nodes) = (&disk(), Nodes::new());
+    symlink(disk, nodes.data(1)).unwrap();
+    leave(disk, 300);
+    nodes.form(1);
+    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.send_all(0..40, LARGE);
+    nodes.start(1);
+    let replace = || nodes.command(0, &["replace", &nodes.peer(0), &nodes.peer(1)]);
+    let refusal = replace().unwrap_err();
+    assert!(refusal.contains("add space to 1"), "{refusal}");
+    fs::remove_file(disk.join("taken")).unwrap();
+    replace().unwrap();
+    nodes.kill(0);
+    nodes.assert_serves(0..40);
 }

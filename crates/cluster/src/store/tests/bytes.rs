@@ -5,8 +5,8 @@ use std::fmt::Write;
 
 use corelog::PartitionId;
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::StoredMembershipOf;
 use openraft::{EntryPayload, Membership};
@@ -17,9 +17,9 @@ use super::rig::log_id;
 use crate::action::Step;
 use crate::codec::Coded;
 use crate::entry::{Batch, Command, Consumer, End, Entry, Life, Meta, Types, Vote};
-use crate::net::peers::{Details, Holding, Query, Report, Response};
+use crate::net::peers::{Details, Holding, Progress, Query, Report, Response};
 use crate::net::{Call, Levels, Reply, Request};
-use crate::replicate::snapshot::{Sent, Wanted};
+use crate::replicate::snapshot::{Ends, Sent, Wanted};
 use crate::store::Checkpoint;
 use crate::store::identity::Identity;
 use crate::store::state::Own;
@@ -120,8 +120,10 @@ fn stored(lines: &mut Lines) {
 
 fn consensus(lines: &mut Lines) {
     let (vote, other, last) = (Vote::new_committed(7, 12), Vote::new(8, 13), Some(log_id(7, 400)));
+    let transfer =
+        VoteRequest { leadership_transfer_from: Some(vote), ..VoteRequest::new(other, last) };
     let calls = [
-        Call::Vote(VoteRequest { vote: other, last_log_id: last, leadership_transfer: true }),
+        Call::Vote(transfer),
         Call::PreVote(VoteRequest::new(other, None)),
         Call::Transfer(TransferLeaderRequest::new(vote, 13, last)),
         Call::Appends,
@@ -153,11 +155,11 @@ fn consensus(lines: &mut Lines) {
         leader_commit: Some(log_id(6, 20)),
     };
     lines.add("append", [Coded(append)]);
-    let results: [StreamAppendResult<Types>; 4] = [
+    let results: [AppendResult<Types>; 4] = [
         Ok(None),
         Ok(last),
-        Err(StreamAppendError::Conflict(log_id(6, 20))),
-        Err(StreamAppendError::HigherVote(other)),
+        Err(AppendError::Conflict { log_id: log_id(6, 20), hint: None }),
+        Err(AppendError::HigherVote(other)),
     ];
     lines.add("appended", results.map(Coded));
     lines.add("wanted", [Wanted::Ok(vec![1, 300]), Wanted::Err(Coded(other))]);
@@ -177,8 +179,8 @@ fn commands(lines: &mut Lines) {
     ];
     lines.add("join", [Request::Join { cluster: 1 << 100 }]);
     lines.add("action", actions.map(|action| Request::Admin { action, is_repeated: true }));
-    let member =
-        |role| Member { id: 11, addresses: addresses(), role, lag: Some(2), is_silent: true };
+    let silent = Member { id: 11, lag: Some(2), is_silent: true, ..Member::default() };
+    let member = |role| Member { addresses: addresses(), role, ..silent };
     let status = Status {
         id: 11,
         role: Role::Leader,
@@ -218,7 +220,8 @@ fn level_two(lines: &mut Lines) {
     lines.add("exchange", [Call::SnapshotWithStarts, Call::Queries]);
     lines.add("stated", [Sent::Start(life(), 200), Sent::Gap(life(), 5..9)]);
     lines.add("operation", [Action::Upgrade, Action::Amend(vec![8])]);
-    lines.add("levels", [(Request::Levels, Reply::Levels(Levels { current: 1, supported: 2 }))]);
+    let levels = |missing_messages| Levels { current: 1, supported: 2, missing_messages };
+    lines.add("levels", [(Request::Levels, Reply::Levels(levels(None)))]);
     let batch = crate::entry::batch_of(&entries()[2]).unwrap().clone();
     lines.add("query", [Query::Report(4), Query::Committed(life(), 5), Query::Batch(6, batch)]);
     let holding = Holding { life: life(), trimmed: 5, stored: 6..7 };
@@ -243,11 +246,17 @@ fn level_two(lines: &mut Lines) {
             Response::Failed("why".to_owned()),
         ],
     );
-    let details = Details { spare_bytes: 6, is_exhausted: true, client: "c:2".to_owned() };
-    lines.add("details", [Response::Report(report, Some(details))]);
+    let details =
+        |progress| Details { spare_bytes: 6, is_exhausted: true, client: "c:2".into(), progress };
+    lines.add("details", [Response::Report(report, Some(details(None)))]);
     lines.add("locate", [Request::Locate(vec!["p:1".to_owned()])]);
     lines.add("catalog", [(Request::Catalog { cluster: 3 }, Reply::Catalog(vec![8]))]);
     lines.add("loss", [(Query::AcceptedLoss(life(), 5), Response::AcceptedLoss(Some(5..9)))]);
+    lines.add("ends", [None, Some(vec![9])].map(|it| (Wanted::Ok(vec![1]), Ends(it))));
+    lines.add("adopt", [Query::AdoptLoss(life(), 5..9)]);
+    let progress = Progress { position: (7, 8), missing_messages: 9, problem: Some("a".into()) };
+    lines.add("progress", [details(Some(progress))]);
+    lines.add("missing", [levels(Some([(11, 9)].into()))]);
 }
 
 #[test]

@@ -17,8 +17,7 @@ use tempfile::TempDir;
 
 use crate::entry::{Command, Entry, LeaderId, Life, LogId, Unstamped};
 use crate::net::peers::Peers;
-use crate::replicate::peer::Network;
-use crate::shared::{Raft, Running, Shared};
+use crate::shared::{Running, Shared};
 use crate::store::{Checkpoint, Fetched, Store, open_wal};
 use crate::timing::Timing;
 use crate::{Addresses, Credentials, DIRECTORY, Options, Record};
@@ -181,10 +180,7 @@ impl Rig {
         let (store, proposals) = (self.store.clone(), tokio::sync::mpsc::channel(1).0);
         let shared =
             Arc::new(Shared::new(options(self.dir.path()), store.client.clone(), proposals));
-        let (id, config) = (store.state().own.id, shared.timing().raft_config().unwrap());
-        let network = Network { shared: Arc::clone(&shared), store: store.clone() };
-        let raft = Raft::new(id, config, network, store.clone(), store.clone()).await.unwrap();
-        Running::new(shared, raft, store)
+        crate::node::start_raft(shared, store).await.unwrap()
     }
 
     pub(super) fn image(&self) -> Image {

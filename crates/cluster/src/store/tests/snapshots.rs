@@ -71,7 +71,7 @@ async fn a_snapshot_may_end_within_the_entries_that_its_leader_has_sent() {
     let (node, vote) = (follower.run().await, Vote::new_committed(2, 1));
     let append = async |prev_log_id, entries, leader_commit| {
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
-        assert!(node.raft.append_entries(request).await.unwrap().is_success());
+        assert!(node.raft.append_entries(request).await.unwrap().is_ok());
     };
     // The leader misses this acknowledgement, and the follower misses the commit.
     append(founded, entries, None).await;

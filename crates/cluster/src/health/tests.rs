@@ -1,0 +1,124 @@
+//! The decisions for every combination of facts, and over time.
+
+use super::*;
+
+fn log_id(term: u64, index: u64) -> Option<LogId> {
+    Some(LogId::new(LeaderId { term, node_id: 1 }, index))
+}
+
+/// Node 0 in a sound cluster with node 1, which leads unless node 0 does.
+fn sound(role: Role) -> View {
+    let other = if role == Role::Leader { Role::Follower } else { Role::Leader };
+    let members =
+        [(0, role), (1, other)].map(|(id, role)| Member { id, role, ..Member::default() });
+    View {
+        status: Status { role, members: members.into(), ..Status::default() },
+        reports: [(1, Report { is_fit: true, last: log_id(1, 0), ..Report::default() })].into(),
+        is_joined: true,
+        serves: role == Role::Leader,
+        voted: log_id(1, 0).map(|it| it.leader_id),
+        applied: log_id(1, 0),
+        is_commit_known: true,
+        round_trip: Duration::from_millis(100),
+        ..View::default()
+    }
+}
+
+#[test]
+fn every_combination_of_facts_is_decided_and_each_obstacle_is_named() {
+    let (roles, began) =
+        ([Role::None, Role::Learner, Role::Follower, Role::Leader], Instant::now());
+    for (role, bits) in (0..1 << 14).flat_map(|bits| roles.map(|role| (role, bits))) {
+        let has = |bit: usize| bits >> bit & 1 == 1;
+        let [suspect, receiving, missing, full, all_full, cut_off, lags] =
+            [0, 1, 2, 3, 4, 5, 6].map(has);
+        let [clock, backup, unchecked, blocked, unfit, silent, uncommitted] =
+            [7, 8, 9, 10, 11, 12, 13].map(has);
+        let (mut view, leads, is_member) = (sound(role), role == Role::Leader, role != Role::None);
+        (view.is_suspect, view.is_receiving, view.is_majority_full) =
+            (suspect, receiving, all_full);
+        (view.is_clock_wrong, view.awaits_backup, view.are_starts_unchecked) =
+            (clock, backup, unchecked);
+        (view.missing_messages, view.full_disk) = (missing.into(), full.then(|| "/disk".into()));
+        (view.serves, view.status.members[1].is_silent) = (leads && !cut_off, cut_off);
+        view.status.lag = lags.into();
+        (view.has_uncommitted, view.has_blocked_send) = (uncommitted, blocked);
+        let report = view.reports.get_mut(&1).unwrap();
+        (report.is_fit, report.last) = (!unfit, log_id(1, if uncommitted { 9 } else { 0 }));
+        view.reports.retain(|_, _| !silent);
+        let is_behind = receiving || (!leads && (lags || unchecked));
+        let reasons = [
+            (suspect, "is suspect"),
+            (!is_member, "not a member"),
+            (is_member && cut_off, if leads { "no majority" } else { "no leader" }),
+            (is_member && !cut_off && is_behind, "catching up"),
+            (cut_off, "set cluster_election_timeout to 2s"),
+            (full, "/disk"),
+            (all_full, "sends are refused"),
+            (missing, "1 messages left"),
+            (silent && (missing || cut_off), "does not respond"),
+        ];
+        let mut health = Health::default();
+        for (is_late, now) in [(false, began), (true, began + 2 * STALL)] {
+            let it = health.decide(&view, now);
+            let names = |text| it.problem.as_ref().is_some_and(|all| all.contains(text));
+            let yields = view.serves && (full || clock || backup) && !unfit && !silent;
+            let rules = [
+                reasons.iter().all(|(holds, text)| *holds == names(text)),
+                it.problem.is_some() == reasons.iter().any(|(holds, _)| *holds),
+                it.hands_over.is_some() == (yields || (is_late && leads && lags)),
+                it.is_needed == (is_late && is_member && !leads && (silent || uncommitted)),
+                it.is_stuck == (is_late && leads && uncommitted),
+                it.ends_term == (it.is_stuck && blocked),
+                it.regains_trust == (suspect && !receiving && !silent && !uncommitted),
+            ];
+            assert_eq!(rules, [true; 7], "{view:#?} {it:#?}");
+        }
+    }
+}
+
+#[test]
+fn a_node_is_current_only_while_it_applies_entries_promptly() {
+    let (mut health, mut view, began) = (Health::default(), sound(Role::Follower), Instant::now());
+    for (second, applied, lag, bytes, expected) in [
+        (0, 0, Some(600), 0, false),
+        (9, 600, Some(100), 0, false),
+        (9, 650, Some(50), 0, false),
+        (10, 700, Some(10), 0, true),
+        (10, 705, Some(5), 0, true),
+        (11, 706, Some(14), LAG_BYTES + 1, false),
+        (13, 709, Some(11), 0, false),
+        (13, 720, None, 0, false),
+        (14, 720, Some(0), 0, true),
+    ] {
+        view.status = Status { applied, lag: lag.unwrap_or(0), lag_bytes: bytes, ..view.status };
+        view.is_commit_known = lag.is_some();
+        let decision = health.decide(&view, began + Duration::from_secs(second));
+        assert_eq!(decision.problem.is_none(), expected, "{second} s, {applied}");
+    }
+}
+
+#[test]
+fn trust_needs_the_first_entry_that_the_current_leader_has_reported() {
+    let (mut health, mut view) =
+        (Health::default(), View { is_suspect: true, ..sound(Role::Follower) });
+    for (term, last, applied, expected) in [
+        (1, log_id(1, 5), log_id(1, 4), false),
+        (2, log_id(1, 5), log_id(1, 5), false),
+        (2, log_id(2, 8), log_id(2, 7), false),
+        (2, log_id(2, 20), log_id(2, 8), true),
+    ] {
+        (view.voted, view.applied) = (Some(LeaderId { term, node_id: 1 }), applied);
+        view.reports.get_mut(&1).unwrap().last = last;
+        assert_eq!(health.decide(&view, Instant::now()).regains_trust, expected, "{applied:?}");
+    }
+}
+
+#[test]
+fn a_slow_vote_is_explained_until_the_advised_timeout_is_set() {
+    let mut view = View { serves: false, vote_time: Duration::from_secs(1), ..sound(Role::Leader) };
+    for (seconds, is_advised) in [(2, true), (4, false)] {
+        view.election_timeout = Duration::from_secs(seconds);
+        assert_eq!(view.problem(true).unwrap().contains("timeout to 4s"), is_advised);
+    }
+}
