@@ -96,14 +96,14 @@ pub fn restart_during_grace(rig: &mut Rig, random: &mut Random) -> Result<(), St
 }
 
 /// A stream with one partition.
-struct Scratch {
+pub struct Scratch {
     name: String,
     id: u32,
 }
 
 impl Scratch {
     /// Creates one with three segments of `mib` MiB.
-    fn create(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
+    pub fn create(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
         let name = format!("scratch-{}", random.next());
         let options = TopicCreateOptions {
             partitions_count: Some(1),
@@ -133,7 +133,14 @@ impl Scratch {
         client.send_messages(&id(&self.name), &id(TOPIC), &to, &mut batch).await.map(drop)
     }
 
-    fn delete(&self, rig: &mut Rig) -> Result<(), String> {
+    pub fn store_offset(&self, rig: &mut Rig) -> Result<(), String> {
+        let (consumer, name) = (Consumer::default(), id(&self.name));
+        rig.operator.request("storing an offset", async |client| {
+            client.store_consumer_offset(&consumer, &name, &id(TOPIC), Some(0), 1).await
+        })
+    }
+
+    pub fn delete(&self, rig: &mut Rig) -> Result<(), String> {
         let name = id(&self.name);
         rig.operator.request("deleting a stream", async |client| {
             match client.get_stream(&name).await? {

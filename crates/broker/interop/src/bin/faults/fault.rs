@@ -13,7 +13,7 @@ use crate::network::Link;
 use crate::operator::Retention;
 use crate::random::Random;
 use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
-use crate::{damage, deletion, retention};
+use crate::{damage, deletion, retention, volumes};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -42,6 +42,9 @@ pub enum Fault {
     MissDeletion,
     JoinWhileHeld,
     UnequalDisks,
+    EmptyStreams,
+    FullFollower,
+    FullVolume,
     SwapAddresses,
     RestartDuringGrace,
     RotLeader,
@@ -81,6 +84,9 @@ pub const SCENARIOS: &[(Fault, usize)] = &[
     (Fault::MissDeletion, 1),
     (Fault::JoinWhileHeld, 1),
     (Fault::UnequalDisks, 2),
+    (Fault::EmptyStreams, 1),
+    (Fault::FullFollower, 3),
+    (Fault::FullVolume, 1),
     (Fault::SwapAddresses, 3),
     (Fault::RestartDuringGrace, 1),
     (Fault::RotLeader, 1),
@@ -113,9 +119,10 @@ pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Random) -> Vec<
 
 impl Fault {
     pub fn needs_disks(self) -> bool {
+        use Fault::*;
         matches!(
             self,
-            Fault::PowerCutOne | Fault::PowerCutAll | Fault::FullDisk | Fault::UnequalDisks
+            PowerCutOne | PowerCutAll | FullDisk | UnequalDisks | FullFollower | FullVolume
         )
     }
 
@@ -217,6 +224,9 @@ impl Fault {
             Fault::MissDeletion => retention::miss_deletion(rig, follower)?,
             Fault::JoinWhileHeld => retention::join_while_held(rig, follower)?,
             Fault::UnequalDisks => deletion::unequal_disks(rig, leader, random)?,
+            Fault::EmptyStreams => volumes::empty_streams(rig, random)?,
+            Fault::FullFollower => volumes::full_follower(rig, follower, random)?,
+            Fault::FullVolume => volumes::full_volume(rig, any, random)?,
             Fault::SwapAddresses => {
                 rig.swap_addresses(any, random.pick(&rig.others(any)), random)?
             }

@@ -89,6 +89,16 @@ pub fn log(partition: &Path, start: u64) -> Vec<u8> {
     files(partition, "log").into_iter().map(retained).collect::<Vec<_>>().concat()
 }
 
+/// The first segment of a partition without retention that does not continue the ones before it.
+pub fn after_hole(partition: &Path) -> Option<PathBuf> {
+    let mut next = 0;
+    files(partition, "log").into_iter().find(|path| {
+        let is_next = path.ends_with(format!("{next:020}.log"));
+        next = batches(&fs::read(path).unwrap()).last().map_or(next, |last| last.offsets.end);
+        !is_next
+    })
+}
+
 /// A partition's directory in `bucket`.
 pub fn prefix(partition: &Path, bucket: &Path) -> Option<PathBuf> {
     let manifest = fs::read(partition.join("manifest")).ok()?;

@@ -9,6 +9,7 @@
 //! | `damage`, `matrix`, `remedy` | damage to files, its cases, and the recovery from it |
 //! | `retention` | followers with a wrong view of retention |
 //! | `deletion` | unequal disks, and restarts during a grace period |
+//! | `volumes` | volumes that are emptied or fill up |
 //! | `backup` | backups of running nodes |
 //! | `clock` | a wall clock for each node |
 //! | `operator` | the client that faults use |
@@ -44,6 +45,7 @@ mod rig;
 mod round;
 mod session;
 mod traffic;
+mod volumes;
 
 use std::process::ExitCode;
 use std::sync::Arc;

@@ -27,6 +27,8 @@ pub enum Link {
     Deaf,
     /// A round trip takes at least 40 ms, and a connection carries at most 3 MB/s.
     Slow,
+    /// A connection carries at most 20 MB/s.
+    Throttled,
 }
 
 #[derive(Default)]
@@ -151,11 +153,12 @@ impl Connection<'_> {
                 Link::Deaf if is_reply => has_lost |= len > 0,
                 Link::Closed => return Ok(()),
                 _ if has_lost => return Ok(()),
-                Link::Slow if len > 0 => {
-                    thread::sleep(DELAY);
-                    to.write_all(&buffer[..len])?;
-                }
-                _ => to.write_all(&buffer[..len])?,
+                Link::Slow if len > 0 => thread::sleep(DELAY),
+                Link::Throttled => thread::sleep(Duration::from_micros(len as u64 / 20)),
+                _ => {}
+            }
+            if !has_lost {
+                to.write_all(&buffer[..len])?;
             }
         }
     }
