@@ -1,5 +1,6 @@
 //! Restores the catalog and the partition directories of a replica that no engine has open.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use corelog_shard::PartitionId;
 
 use super::error::OpenError;
 use super::tier::keeper::saved;
+use super::trash::keep_beside;
 use crate::catalog::{CatalogError, CatalogKeeper, Model, Remains};
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::{Contents, DataDir, create_dirs};
@@ -78,23 +80,39 @@ impl OfflineReplica {
         Ok(())
     }
 
-    /// The partitions whose files are gone, with their incarnations.
+    /// The partitions whose files are gone or belong to an incarnation that has ended, with their incarnations.
     pub fn lost_partitions(&self) -> Vec<(PartitionId, u64)> {
         let Some(model) = self.catalog.as_ref().map(CatalogKeeper::model) else {
             return Vec::new();
         };
-        let is_lost = |(id, incarnation): &(PartitionId, u64)| {
-            model.was_created(*incarnation)
-                && self.found.binary_search_by_key(id, |it| it.0).is_err()
+        let all = Vec::from_iter(model.entries().into_iter().map(|it| (it.id, it.incarnation)));
+        let current: HashSet<u64> = all.iter().map(|it| it.1).collect();
+        let is_lost = |&(id, incarnation): &(PartitionId, u64)| match self.contents(id) {
+            Contents::Nothing => true,
+            Contents::Incarnation(found) => found < incarnation && !current.contains(&found),
+            Contents::Foreign | Contents::Damaged => false,
         };
-        model.entries().into_iter().map(|it| (it.id, it.incarnation)).filter(is_lost).collect()
+        all.into_iter().filter(|it| model.was_created(it.1) && is_lost(it)).collect()
+    }
+
+    fn contents(&self, id: PartitionId) -> Contents {
+        let at = self.found.binary_search_by_key(&id, |it| it.0);
+        at.map_or(Contents::Nothing, |at| self.found[at].1)
     }
 
     /// Lets the next startup create a lost partition again, so that it can be repaired from other replicas.
+    /// An earlier incarnation's directory is kept as `ID.kept-N`.
     ///
     /// # Errors
     /// Its directory cannot be created, for example because a link leads to a volume that is not mounted.
     pub fn recreate(&self, id: PartitionId) -> Result<(), OpenError> {
+        let entry = self.catalog.as_ref().and_then(|catalog| catalog.model().entry(id));
+        if let (Some(entry), Ok(Contents::Incarnation(found))) = (entry, self.dir.contents(id))
+            && found < entry.incarnation
+        {
+            let kept = keep_beside(&self.dir.partition(id)).map_err(OpenError::Directory)?;
+            Events::new(self.dir.root(), Duration::MAX).directory_set_aside(id, &kept);
+        }
         create_dirs(&self.dir.partition(id).join(ACCEPT_LOSS)).map_err(OpenError::Directory)
     }
 }

@@ -133,8 +133,13 @@ impl Trash {
         let mut names =
             (1_u64..).map(|copy| self.path(found).with_extension(format!("kept-{copy}")));
         let to = names.find(|path| !path.exists()).expect("there are unused names");
-        self.rename(&self.dir.partition(found.id), &to)?;
-        Ok(to)
+        let from = self.dir.partition(found.id);
+        match self.rename(&from, &to) {
+            Err(error) if error.source.kind() == io::ErrorKind::CrossesDevices => {
+                keep_beside(&from)
+            }
+            moved => moved.map(|()| to),
+        }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), IoError> {
@@ -241,6 +246,12 @@ fn relink(link: &Path, old: &Path, incarnation: u64) {
     if old.parent().and_then(device) == device(old) && create_dirs(&new).is_ok() {
         let _ = symlink(new, link);
     }
+}
+
+/// Renames a partition's directory to `ID.kept-N`, which stays on its volume, and returns that path.
+pub(super) fn keep_beside(dir: &Path) -> Result<PathBuf, IoError> {
+    let to = unused_sibling(dir, "kept", 1);
+    durable::rename(dir, &to).map(|()| to)
 }
 
 /// `path` with the extension `{label}-{number}`, or a higher number if that exists.

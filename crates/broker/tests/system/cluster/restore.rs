@@ -109,22 +109,19 @@ fn a_node_is_ready_only_with_its_messages() {
 }
 
 #[test]
-fn a_volume_that_has_missed_a_purge_gets_advice_that_works_on_a_member() {
+fn a_volume_that_has_missed_a_purge_is_brought_up_to_date() {
     let mut nodes = formed(&[]);
     let (streams, volume) = (nodes.path("2/streams"), nodes.path("volume"));
     nodes.send_all(0..2, LARGE);
     restart_after(&mut nodes, |_| fs::rename(&streams, &volume).unwrap());
     nodes.change(135, &topic());
     nodes.send_all(0..3, LARGE);
-    nodes.settle();
-    nodes.stop(2);
-    fs::remove_dir_all(&streams).unwrap();
-    fs::rename(&volume, &streams).unwrap();
-    nodes.start(2);
-    let advice = nodes.await_unready(2, "move the directory away") + &nodes.stop(2);
-    assert!(!advice.contains("--rebuild-catalog"), "{advice}");
-    fs::rename(nodes.data(2).join(PARTITION), volume).unwrap();
-    nodes.start(2);
+    restart_after(&mut nodes, |_| {
+        fs::remove_dir_all(&streams).unwrap();
+        fs::rename(&volume, &streams).unwrap();
+    });
+    assert!(nodes.data(2).join(PARTITION).with_extension("kept-1").join("manifest").exists());
+    assert!(!nodes.log(2).contains("--rebuild-catalog"));
     nodes.keep_only(2);
     nodes.assert_serves(0..3);
 }
