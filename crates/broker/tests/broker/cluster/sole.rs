@@ -58,7 +58,7 @@ fn format_5_opens_after_a_close_and_after_a_kill_and_the_manual_lists_its_metric
         let listed: Vec<_> = names
             .map(|line| manual.contains(&format!("`{}`", line.split(' ').next().unwrap())))
             .collect();
-        assert_eq!(listed, [true; 11]);
+        assert_eq!(listed, [true; 12]);
     }
 }
 
