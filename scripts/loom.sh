@@ -11,7 +11,7 @@ export CORELOG_LOOM_MODULES="$target/modules.rs"
 for module in memory/lease ring/remote; do
     echo "mod ${module#*/} {"
     sed -e 's/std::sync::atomic/loom::sync::atomic/; s/sleeping.store(/sleeping.swap(/' \
-        -e 's/rustix::io/super::io/; s/super::.*::send_message/super::io::send_message/' \
+        -e 's/rustix::io/super::io/' \
         -e '/^#\[cfg(test)\]/,$d' "crates/engine/src/runtime/$module.rs"
     echo "}"
 done >"$CORELOG_LOOM_MODULES"

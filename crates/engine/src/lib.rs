@@ -43,7 +43,7 @@
 //!
 //! | level | the batch is | survives | visible to polls |
 //! | --- | --- | --- | --- |
-//! | [`Ack::Appended`] | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after` | yes |
+//! | [`Ack::Appended`] | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after`, if the device keeps up | yes |
 //! | [`Ack::Written`] | written to the device, but not synced | a process crash | yes |
 //! | [`Ack::Durable`] | written and synced | power loss | yes |
 //!

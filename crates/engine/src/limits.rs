@@ -29,7 +29,7 @@ const WRITE_BYTES_MIN: usize = 4 * MIB;
 pub struct Limits {
     /// The size of the buffer pool in bytes: a power of two, at least 64 KiB. The pool grows on
     /// demand, as locked memory if allowed. Further buffers come from the allocator and are
-    /// slightly slower. Default 64 MiB.
+    /// slightly slower. On glommio, the whole pool is resident from the start. Default 64 MiB.
     pub registered_bytes: usize,
     /// Bytes of write buffers, including those cached for readers. Appends wait at this limit. At
     /// least 4 MiB, and at least 2 MiB more than `cache_bytes + lease_bytes`. Default 64 MiB.

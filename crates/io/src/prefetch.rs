@@ -1,5 +1,4 @@
 //! A hint to the CPU's cache.
-#![allow(unsafe_code, reason = "a prefetch instruction: docs/unsafe.md")]
 
 use std::collections::VecDeque;
 
@@ -31,11 +30,5 @@ pub fn prefetch_back<T>(queue: &VecDeque<T>) {
 
 #[inline(always)]
 fn prefetch_line(address: *const i8) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: every x86-64 CPU has SSE, and a prefetch neither faults nor changes memory.
-    unsafe {
-        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(address);
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = address;
+    branches::prefetch_read_data::<_, 0>(address);
 }

@@ -72,7 +72,7 @@ pub use thread::ShardThread;
 pub use timing::{Observer, ShardNotice, Ticks, Took};
 pub use transport::current::glance;
 pub use transport::payload::{Bell, CloseReport, ConsumerLag, Deferred, Scope, ShardStats};
-pub use transport::polling::Scheduler;
+pub use transport::polling::{Expected, Scheduler};
 pub use transport::records::{Batches, CopyOut, Lend, Messages, Record, RecordBatch, Records};
 pub use transport::reply::Call;
 pub use transport::request::Follow;

@@ -3,6 +3,29 @@
 //! The files under test are compiled here a second time, over loom's atomics.
 #![cfg(loom)]
 
+#[path = "../src/transport/budget.rs"]
+#[expect(dead_code, reason = "the models need no statistics")]
+mod budget;
+#[path = "../src/transport/client_budget.rs"]
+#[expect(dead_code, reason = "each model has one send per shard")]
+mod client_budget;
+#[path = "loom/sends.rs"]
+mod sends;
+#[path = "../src/transport/wait_queue.rs"]
+mod wait_queue;
+mod current {
+    pub(crate) struct Waiter(std::task::Waker);
+
+    impl Waiter {
+        pub(crate) fn new(waker: std::task::Waker) -> Self {
+            Waiter(waker)
+        }
+
+        pub(crate) fn wake(self) {
+            self.0.wake();
+        }
+    }
+}
 #[path = "../src/transport/free.rs"]
 mod free;
 #[path = "../src/transport/remote_wake.rs"]
@@ -12,10 +35,10 @@ mod runtime;
 #[path = "../src/transport/slab.rs"]
 mod slab;
 mod sync {
-    pub(crate) use loom::sync::Mutex;
     pub(crate) use loom::sync::atomic::{
         AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
     };
+    pub(crate) use loom::sync::{Mutex, MutexGuard};
 
     /// Publishes with release and acquire, as the standard one does.
     pub(crate) struct OnceLock<T>(std::sync::OnceLock<T>, AtomicBool);

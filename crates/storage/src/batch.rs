@@ -11,7 +11,7 @@ use crate::error::AppendError;
 ///
 /// | ack | the batch is | survives |
 /// | --- | --- | --- |
-/// | `Appended` | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after` |
+/// | `Appended` | in the shard's memory, with its offset assigned | no crash; it is written within `flush_after`, if the device keeps up |
 /// | `Written` | written to the device, but not synced | a process crash |
 /// | `Durable` | written and synced | power loss |
 ///

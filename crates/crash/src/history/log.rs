@@ -5,6 +5,7 @@ use std::fmt;
 
 use corelog::{Ack, Appended, PartitionId};
 
+use super::ACKNOWLEDGED;
 use super::{Broken, Crash, raised};
 use crate::content::{BatchKey, Content, Stored, Unlike};
 use crate::ledger::Event;
@@ -313,7 +314,7 @@ impl Log {
             let kept = self.kept_by_kill;
             let lost = self.log.range(end..).find(|(_, known)| known.end <= kept);
             let lost = lost.map_or(String::new(), |(_, known)| format!(", {:?} first", known.key));
-            let expected = format!("everything below {kept}, which was acknowledged{lost}");
+            let expected = format!("everything below {kept}, {ACKNOWLEDGED}{lost}");
             return Err(Fault::at(end, expected, format!("the log ends at {end}")));
         }
         for (_, known) in self.log.split_off(&end) {

@@ -37,6 +37,9 @@ use world::{World, Wrong};
 
 pub use log::Reading;
 
+/// Marks the report of an acknowledged message that was lost.
+pub(crate) const ACKNOWLEDGED: &str = "which was acknowledged";
+
 /// How a life ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {

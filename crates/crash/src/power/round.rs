@@ -15,6 +15,7 @@ use super::machine::Trouble;
 use super::plan::Plan;
 use super::tally::{Tally, parse_verdict};
 use super::watch::{Ended, Said, Until, watch};
+use crate::history::ACKNOWLEDGED;
 use crate::judge::Verdict;
 use crate::ledger::{Event, Ledger};
 use crate::random::Random;
@@ -152,6 +153,10 @@ impl Rig {
         let case = Case { seed, cuts: &cuts, image: &image, ledger: &ledger };
         let (journal, said, verdict) = match self.judge(plan, &case) {
             Ok(judged) => judged,
+            // A lost flush can also corrupt a file. The self-test must find a lost acknowledgement.
+            Err(Failed::Engine { report }) if self.lies > 0 && !report.contains(ACKNOWLEDGED) => {
+                return Ok(());
+            }
             Err(failed) => {
                 self.keep(&case)?;
                 return Err(self.of(failed, &case));

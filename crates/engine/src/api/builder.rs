@@ -32,7 +32,8 @@ use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
 use crate::runtime::{
-    DirectIo, Pinning, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError, SyncMethod,
+    DirectIo, Pinning, Polling, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError,
+    SyncMethod,
 };
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
@@ -49,8 +50,7 @@ pub struct EngineBuilder {
     shards: Option<usize>,
     cpus: Option<Vec<usize>>,
     pinning: Pinning,
-    spin: Duration,
-    anticipate: bool,
+    polling: Polling,
     sync_method: Option<SyncMethod>,
     huge_pages: bool,
     prefault: bool,
@@ -88,7 +88,8 @@ pub struct OpenSummary {
     /// The limits in force, after scaling to the machine.
     pub limits: Limits,
     /// True if the file system does not support O_DIRECT and the engine uses the page cache, as
-    /// [`DirectIo::Preferred`] allows. Memory use and speed then depend on the kernel.
+    /// [`DirectIo::Preferred`] allows, or if btrfs buffers the writes. Memory use and speed then depend
+    /// on the kernel.
     pub without_direct_io: bool,
     /// The runtime of the shards.
     pub runtime: Runtime,
@@ -114,8 +115,7 @@ impl EngineBuilder {
             shards: None,
             cpus: None,
             pinning: Pinning::default(),
-            spin: Duration::ZERO,
-            anticipate: true,
+            polling: Polling { spin: Duration::ZERO, anticipate: true },
             sync_method: None,
             huge_pages: true,
             prefault: false,
@@ -172,10 +172,10 @@ impl EngineBuilder {
     ///
     /// Use it with pinned shards on dedicated cores, where it saves the 20 to 50 us of a wake-up. With 100
     /// to 200 us, a shard that waits for small synced writes uses its whole core. Leave one CPU for the
-    /// kernel to complete I/O on. It has no effect with [`Pinning::Never`], on a single CPU, or with more
-    /// shards than CPUs.
+    /// kernel to complete I/O on. It has no effect with [`Pinning::Never`], on a single CPU, with more
+    /// shards than CPUs, or if a cgroup's quota leaves less than two CPUs per shard and less than all CPUs.
     pub fn spin(mut self, spin: Duration) -> Self {
-        self.spin = spin.min(FOREVER);
+        self.polling.spin = spin.min(FOREVER);
         self
     }
 
@@ -184,11 +184,11 @@ impl EngineBuilder {
     /// A thread that blocks on a shard's only append, flush, poll or offset store polls for up to 400 us,
     /// and so does the shard. A loop of such calls is much faster, but keeps both CPUs busy. They stop
     /// when responses are slower or other threads need the CPUs, and an idle engine never polls. On the
-    /// ring runtime, a shard also wakes shortly before a lone I/O of steady latency completes.
+    /// ring runtime, a shard also polls for a lone I/O operation, by the same rules.
     ///
     /// It has no effect where [`spin`](Self::spin) has none.
     pub fn anticipate(mut self, anticipate: bool) -> Self {
-        self.anticipate = anticipate;
+        self.polling.anticipate = anticipate;
         self
     }
 
@@ -199,8 +199,8 @@ impl EngineBuilder {
         self
     }
 
-    /// Makes the buffer pools resident at startup. By default they grow on demand, and the first heavy load waits
-    /// for the page faults, which can take 100 ms in a virtual machine.
+    /// Makes the buffer pools resident at startup, as they always are on glommio. Otherwise the first heavy load
+    /// waits for the page faults, which can take 100 ms in a virtual machine.
     pub fn prefault(mut self, prefault: bool) -> Self {
         self.prefault = prefault;
         self
@@ -347,7 +347,11 @@ impl EngineBuilder {
         self.replica &= !self.rules.state_machine;
         self.limits.validate()?;
         let resources = self.resources.unwrap_or_else(Resources::detect);
-        let (count, is_reduced) = self.count(&resources)?;
+        let (count, cpus) = self.count(&resources)?;
+        let is_reduced = self.shards.is_none() && count < cpus;
+        if self.pinning == Pinning::Never || !resources.allows_polling(count, cpus) {
+            self.polling = Polling::default();
+        }
         let journal = self.journal_settings(&resources, count)?;
         let (role, ownership) = self.role(&resources, count)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
@@ -480,8 +484,8 @@ impl EngineBuilder {
         Ok((role, ownership))
     }
 
-    /// The shard count, and whether scarce resources have reduced it.
-    fn count(&self, resources: &Resources) -> Result<(usize, bool), OpenError> {
+    /// The shard count, and the number of usable CPUs.
+    fn count(&self, resources: &Resources) -> Result<(usize, usize), OpenError> {
         let usable = crate::runtime::usable_cpus(self.cpus.as_deref()).map_err(StartError::Cpus)?;
         if usable.is_empty() {
             let allowed = "CPUs that the process may use (its affinity, its cpuset)".to_owned();
@@ -493,7 +497,7 @@ impl EngineBuilder {
             let allowed = format!("a value from 1 to {SHARDS_MAX}");
             return Err(InvalidLimit { option: "shards", value: count, allowed }.into());
         }
-        Ok((count, self.shards.is_none() && count < usable.len()))
+        Ok((count, usable.len()))
     }
 
     fn options(
@@ -513,8 +517,7 @@ impl EngineBuilder {
             shards: shards.count(),
             cpus: self.cpus.clone(),
             pinning: self.pinning,
-            spin: self.spin,
-            anticipate: self.anticipate,
+            polling: self.polling,
             sync_method: self.sync_method,
             direct_io: self.direct_io,
             io_memory: self.limits.registered_bytes,

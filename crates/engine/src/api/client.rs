@@ -89,7 +89,11 @@ impl Client {
     /// [`wait`](Call::wait).
     ///
     /// Appends are decided in the order in which they reach the shard, so of two writers that race for an
-    /// offset exactly one wins. Several may be in flight, each expecting the end of the one before.
+    /// offset exactly one wins. A partition's only writer may have several in flight, each expecting the end
+    /// of the one before.
+    ///
+    /// **Writers that race must not pipeline.** If the winner's batch has as many messages as the loser's
+    /// first, the loser's second batch matches and is stored without the first. Await each result instead.
     ///
     /// # Storing each batch once
     /// A partition's only writer gives each batch its position before the first attempt, and repeats the

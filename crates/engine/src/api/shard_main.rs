@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use corelog_io::store::ObjectStore;
 use corelog_io::{Platform, Spawn};
-use corelog_shard::{Scheduler, Seat, Shard, ShardThread};
+use corelog_shard::{Seat, Shard, ShardThread};
 use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 
 use crate::api::context::{Lender, ShardContext};
 use crate::jobs::guests::{Door, Guests};
 use crate::limits::Limits;
-use crate::observe::{Panics, Watcher, ticks};
-use crate::runtime::{RealPlatform, ShardMain};
+use crate::observe::{Panics, Watcher};
+use crate::runtime::{RealPlatform, SCHEDULER, ShardMain};
 
 /// What kind of partitions the shards have.
 #[derive(Clone, Default)]
@@ -61,8 +61,7 @@ async fn live(
     let anticipates = platform.anticipates;
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
     if anticipates {
-        let (yield_cpu, cpu) = (std::thread::yield_now, rustix::thread::sched_getcpu);
-        shard.poll_before_sleeping(Scheduler { ticks, yield_cpu, cpu });
+        shard.poll_before_sleeping(SCHEDULER);
     }
     shard.use_coordinator(role.coordinator);
     if role.is_replica {

@@ -19,8 +19,8 @@ pub struct EngineStats {
     pub latencies: Vec<Latencies>,
     /// The file operations of each shard, by index.
     pub io: Vec<IoStats>,
-    /// True if files use O_DIRECT. It is false only with `DirectIo::Preferred` on a file system
-    /// that does not support it.
+    /// True if I/O bypasses the page cache. It is false with `DirectIo::Preferred` on a file system
+    /// without O_DIRECT, and if btrfs buffers the writes.
     pub direct_io: bool,
     /// The runtime of the shards.
     pub runtime: Runtime,

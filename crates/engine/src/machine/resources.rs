@@ -31,6 +31,8 @@ pub struct Resources {
     pub memory_bytes: usize,
     /// The soft limit on open files.
     pub open_files: usize,
+    /// The quota is not a whole number.
+    is_rounded: bool,
     /// Which of [`Resources::SCALED`] were chosen explicitly.
     kept: [bool; Resources::SCALED.len()],
 }
@@ -62,12 +64,18 @@ impl Resources {
                 memory = memory.min(bytes);
             }
         }
-        let cpus = match cgroup.cpus {
-            Some(Quota::At(cpus)) => cpus.ceil() as usize,
-            _ => usize::MAX,
+        let (cpus, is_rounded) = match cgroup.cpus {
+            Some(Quota::At(cpus)) => (cpus.ceil() as usize, cpus.fract() > 0.0),
+            _ => (usize::MAX, false),
         };
         let open_files = files.map_or(usize::MAX, |files| files as usize);
-        Resources { cpus, memory_bytes: memory as usize, open_files, kept: Default::default() }
+        Resources {
+            cpus,
+            is_rounded,
+            memory_bytes: memory as usize,
+            open_files,
+            kept: Default::default(),
+        }
     }
 
     /// Declares that the field `limit` of [`Limits`] was chosen explicitly, so that it is not scaled even
@@ -88,6 +96,13 @@ impl Resources {
     pub fn shards(&self, cpus: usize) -> usize {
         let by_memory = self.memory_bytes / SHARD_MEMORY_MIN;
         cpus.min(self.cpus).min(by_memory).min(self.open_files / SHARD_FILES_MIN).max(1)
+    }
+
+    /// Whether `shards` shards on `cpus` usable CPUs may poll. Each needs a CPU, and the kernel a second one
+    /// to complete I/O on. A caller may poll beside each shard, and exceeding the quota would suspend them all.
+    pub(crate) fn allows_polling(&self, shards: usize, cpus: usize) -> bool {
+        shards.max(2) <= cpus
+            && cpus.min(2 * shards) <= self.cpus.saturating_sub(self.is_rounded.into())
     }
 
     /// `limits` for `shards` shards, with the values that are at their defaults scaled down to fit.
@@ -197,6 +212,22 @@ mod tests {
         assert_eq!(in_cgroup("max 100000", "536870912", 1 << 20).shards(32), 4);
         assert_eq!(in_cgroup("max 100000", "max", 512).shards(32), 8);
         assert_eq!(in_cgroup("1000 100000", "0", 0).shards(32), 1);
+    }
+
+    #[test]
+    fn polling_needs_enough_cpus_and_quota() {
+        for (quota, shards, cpus, allowed) in [
+            ("max", 2, 2, true),
+            ("max", 3, 2, false),
+            ("max", 1, 1, false),
+            ("150000", 1, 32, false),
+            ("200000", 1, 32, true),
+            ("200000", 2, 32, false),
+            ("200000", 2, 2, true),
+        ] {
+            let resources = in_cgroup(&format!("{quota} 100000"), "max", 1 << 20);
+            assert_eq!(resources.allows_polling(shards, cpus), allowed, "{quota} {shards} {cpus}");
+        }
     }
 
     #[test]

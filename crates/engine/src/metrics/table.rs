@@ -63,7 +63,7 @@ pub(super) const ENGINE: &[Metric<EngineStats>] = &[
     counter("corelog_clock_failures_total", Count, |e| e.clock_failures,
         "Always 0; kept for existing dashboards."),
     gauge("corelog_direct_io", Count, |e| e.direct_io.into(),
-        "1 if files are opened with O_DIRECT, 0 if the file system rejected it."),
+        "1 if I/O bypasses the page cache, 0 if the file system rejects O_DIRECT or buffers its writes."),
 ];
 
 #[rustfmt::skip]

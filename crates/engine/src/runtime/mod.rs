@@ -7,6 +7,7 @@
 //! | `glommio`, `ring` | code specific to one runtime |
 //! | `choice` | selects the runtime |
 //! | `platform` | a shard's disk, clock and spawner, as storage sees them |
+//! | `polling` | whether a shard polls before it sleeps |
 //! | `start_error` | startup failures |
 
 mod choice;
@@ -15,6 +16,7 @@ mod fs;
 mod glommio;
 mod memory;
 mod platform;
+mod polling;
 mod ring;
 mod start_error;
 
@@ -37,3 +39,4 @@ pub(crate) use fs::disk::{MemoryLimits, RealDisk};
 pub(crate) use fs::file_threads::THREADS_MAX as FILE_THREADS_MAX;
 pub(crate) use memory::buffer::RealBytes;
 pub(crate) use platform::RealPlatform;
+pub(crate) use polling::{Polling, SCHEDULER};

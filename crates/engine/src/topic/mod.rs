@@ -64,7 +64,8 @@ pub struct TopicConfig {
     /// then be at most 64 GiB. Default false.
     pub preallocate_segments: bool,
     /// Start a write at the latest when data has been buffered this long. 1 us..=60 s, whole
-    /// microseconds. Default 5 ms.
+    /// microseconds. Default 5 ms. A device that is short of IOPS can stretch it up to sixtyfold, but not
+    /// beyond 300 ms.
     pub flush_after: Duration,
     /// The bytes of log per index entry: the first batch at or after each multiple is indexed. 4
     /// KiB..=1 GiB. Default 64 KiB.

@@ -1,4 +1,4 @@
-//! Resident memory follows the load, on every runtime. Each test is alone in its process.
+//! Resident memory follows the load, except on glommio. Each test is alone in its process.
 
 use std::fs;
 use std::path::Path;
@@ -31,7 +31,7 @@ fn registered_once() -> usize {
 
 /// Checks the memory of a lightly used engine, then makes its pool grow by writes and by reads.
 fn starts_small_and_grows(dir: &Path, shards: usize) {
-    for runtime in [Runtime::Ring, Runtime::Epoll, Runtime::Glommio] {
+    for runtime in [Runtime::Ring, Runtime::Epoll] {
         let before = resident_mib();
         let limits = Limits { file_threads: 1, ..Limits::default() };
         let builder = Engine::builder(dir.join(runtime.to_string())).runtime(runtime);

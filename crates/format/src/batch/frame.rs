@@ -3,6 +3,9 @@
 use crate::layout::frame_header as at;
 use crate::{FormatError, FormatErrorKind, UserHeaders, checksum, tlv};
 
+/// How far verification loads bytes ahead of the hash.
+const PREFETCH_BYTES: usize = 4096;
+
 /// Bytes of a message frame's header.
 pub const FRAME_HEADER_LEN: usize = at::LEN;
 
@@ -51,6 +54,13 @@ impl<'a> Frame<'a> {
     /// Compares the stored checksum with the frame's bytes.
     #[inline(always)]
     pub(super) fn check_checksum(&self, base: usize) -> Result<(), FormatError> {
+        // The CPU's own prefetcher stops at each page. A batch's first frame may be its only one.
+        if base > super::BATCH_HEADER_LEN {
+            for line in (0..self.bytes.len().min(PREFETCH_BYTES)).step_by(64) {
+                let ahead = self.bytes.as_ptr().wrapping_add(PREFETCH_BYTES + line);
+                branches::prefetch_read_data::<_, 0>(ahead);
+            }
+        }
         let computed = checksum::xxh3(&self.bytes[at::CHECKSUM.end()..]);
         let found = self.checksum();
         if computed != found {

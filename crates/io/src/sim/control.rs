@@ -105,6 +105,11 @@ impl SimDisk {
             (bytes_per_second > 0).then_some(bytes_per_second);
     }
 
+    /// Makes all requests wait while the write cache is flushed, as on some virtual disks.
+    pub fn block_during_flushes(&self) {
+        self.inner.state.borrow_mut().limits.throttles.0[0].flushes_block = true;
+    }
+
     /// Puts the files below `dir` on another device, with limits as for [`SimDisk::set_throughput`].
     pub fn add_device(
         &self,

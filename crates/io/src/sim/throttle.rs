@@ -15,6 +15,7 @@ pub(super) struct Throttle {
     pub(super) rates: Option<(u64, u64)>,
     /// Bytes per second at which a sync drains the write cache.
     pub(super) flush_rate: Option<u64>,
+    pub(super) flushes_block: bool,
     cached_bytes: u64,
     /// When everything submitted so far is served, and flushed.
     free_at_us: u64,
@@ -50,6 +51,9 @@ impl Throttles {
             (IoOp::Sync | IoOp::SyncDir, Some(rate)) => {
                 let flush_us = std::mem::take(&mut device.cached_bytes) * 1_000_000 / rate;
                 device.flushed_at_us = device.flushed_at_us.max(device.free_at_us) + flush_us;
+                if device.flushes_block {
+                    device.free_at_us = device.flushed_at_us;
+                }
                 return device.flushed_at_us - now_us;
             }
             _ => {}

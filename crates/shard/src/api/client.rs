@@ -14,9 +14,12 @@ use crate::placement::PartitionId;
 use crate::thread::ShardThread;
 use crate::transport::client_budget::ClientBudget;
 use crate::transport::records::Records;
-use crate::transport::reply::Call;
+use crate::transport::reply::{Call, Ends};
 use crate::transport::request::{Ask, Reader, Request};
-use crate::transport::router::{ByMailbox, Route, Shards};
+use crate::transport::router::{ByMailbox, Handle, Route, Shards};
+
+/// A call keeps a batch up to this length, which fits into glibc's per-thread cache.
+const KEPT_BYTES_MAX: usize = 1024;
 
 /// The future of an append.
 pub type AppendCall = Call<Appended, AppendError>;
@@ -64,7 +67,7 @@ impl Outgoing {
         }
     }
 
-    fn admit(self, scratch: &Scratch) -> Result<AdmittedBatch, AppendError> {
+    pub(super) fn admit(self, scratch: &Scratch) -> Result<AdmittedBatch, AppendError> {
         match self {
             Outgoing::Raw(bytes) => {
                 AdmittedBatch::admit_in(bytes, scratch).map_err(AppendError::Refused)
@@ -111,7 +114,10 @@ impl Client {
     /// Answered when `ack` is reached. Unsound bytes are `Refused` with the field and its position,
     /// without asking a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        self.append_by(&ByMailbox, partition, Outgoing::Raw(bytes), ack).0
+        let batch = (bytes.len() <= KEPT_BYTES_MAX).then(|| bytes.clone());
+        let mut call = self.append_by(&ByMailbox, partition, Outgoing::Raw(bytes), ack).0;
+        call.batch = batch;
+        call
     }
 
     /// As [`Client::append`], but stores the batch only at `position`.
@@ -231,7 +237,7 @@ impl Client {
         &self.shards
     }
 
-    /// Sends a batch; where it does not go its way although it is sound, it comes back.
+    /// Queues a batch. If it is valid but cannot be queued, it is returned.
     pub(crate) fn append_by(
         &self,
         route: &impl Route,
@@ -241,7 +247,8 @@ impl Client {
     ) -> (AppendCall, Option<Outgoing>) {
         let (handle, epoch) = (self.shards.owner_of(partition), self.epoch(route));
         // Room before admission: an overloaded engine must not verify what it will refuse.
-        let room = match route.is_full(handle) && !handle.appends.is_closed() {
+        let waiting = handle.appends.budget().waiters.reserved().requests;
+        let room = match route.is_full(handle, waiting) && !handle.appends.is_closed() {
             true => Err(Unavailable::Busy),
             false => handle.appends.permit(Some((&self.budget, handle.index)), batch.len()),
         };
@@ -253,18 +260,9 @@ impl Client {
             Ok(batch) => batch,
             Err(error) => return (Call::refused(error), None),
         };
-        let (call, reply) = match handle.appends.begin(permit) {
-            Ok(ends) => ends,
-            Err(why) => return (Call::refused(why.into()), Some(Outgoing::Admitted(batch))),
-        };
-        let ask = Ask::Append { batch, ack, asked: handle.asked(), reply };
-        match route.deliver(handle, Request::Ask(partition, epoch, ask)) {
-            None => (call, None),
-            Some((request, why)) => {
-                drop(call);
-                let batch = request.refuse(why.clone()).map(Outgoing::Admitted);
-                (Call::refused(why.into()), batch)
-            }
+        match handle.appends.begin(permit) {
+            Ok(ends) => deliver(route, handle, (partition, epoch), batch, ack, ends),
+            Err(why) => (Call::refused(why.into()), Some(Outgoing::Admitted(batch))),
         }
     }
 
@@ -320,6 +318,23 @@ impl Client {
             Request::Ask(id, self.epoch(route), Ask::Watermarks { reply })
         })
     }
+}
+
+/// Passes an append to its shard, or returns the batch.
+pub(super) fn deliver(
+    route: &impl Route,
+    handle: &Handle,
+    (partition, epoch): (PartitionId, u64),
+    batch: AdmittedBatch,
+    ack: Ack,
+    (call, reply): Ends<Appended, AppendError>,
+) -> (AppendCall, Option<Outgoing>) {
+    let ask = Ask::Append { batch, ack, asked: handle.asked(), reply };
+    let Some((request, why)) = route.deliver(handle, Request::Ask(partition, epoch, ask)) else {
+        return (call, None);
+    };
+    drop(call);
+    (Call::refused(why.clone().into()), request.refuse(why).map(Outgoing::Admitted))
 }
 
 pub(super) fn may_block() -> Result<(), Unavailable> {

@@ -34,8 +34,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
         self.state.deliver(to, request)
     }
 
-    fn is_full(&self, to: &Handle) -> bool {
-        self.state.is_full(to)
+    fn is_full(&self, to: &Handle, reserved: usize) -> bool {
+        self.state.is_full(to, reserved)
     }
 
     fn epoch(&self) -> Option<u64> {

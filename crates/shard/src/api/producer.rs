@@ -39,13 +39,17 @@ impl Producer {
     /// Waits for capacity, and queues `batch` after this producer's earlier ones. The returned call
     /// completes when it has reached `ack`: `producer.send(batch, ack).await?.await?`.
     ///
+    /// Waiting sends are served in order, and other appends cannot take the capacity that they need. Await
+    /// or drop the returned calls: once a shard has 2,048 times `appends_in_flight` unread ones, sends
+    /// wait for that.
+    ///
     /// # Errors
     /// `Refused` for an invalid batch, or `Closed`; nothing was stored then. The returned call has the
     /// other errors of an append. Neither fails with `Busy`.
     ///
     /// # Cancel safety
-    /// If this future is dropped, the batch is not stored. The waiting sends of a client take turns, so
-    /// drop one that you no longer poll.
+    /// If this future is dropped, the batch is not stored. Drop a send that you no longer poll, because
+    /// it keeps its reservation: other clients' sends may wait behind it, and appends may be `Busy`.
     pub async fn send(
         &mut self,
         batch: impl Into<Bytes>,

@@ -1,10 +1,10 @@
 //! The counters that hold a shard's requests and bytes in flight below its limits.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::transport::client_budget::{Charge, ClientBudget};
-use crate::transport::wait_queue::WaitQueue;
+use super::client_budget::{Charge, ClientBudget};
+use super::sync::{AtomicU64, AtomicUsize, Ordering};
+use super::wait_queue::WaitQueue;
 
 /// Requests and bytes in flight on one shard, below a limit of each. On cache lines of its own.
 #[derive(Debug)]
@@ -15,8 +15,8 @@ pub(crate) struct Budget {
     requests_max: usize,
     bytes_max: usize,
     refused: AtomicU64,
-    /// Woken when a request completes, the mailbox gets room, or the shard ends.
-    pub(crate) released: WaitQueue,
+    /// Woken when a request completes, a reply slot is freed or the mailbox gets room.
+    pub(crate) waiters: WaitQueue,
 }
 
 impl Budget {
@@ -27,7 +27,7 @@ impl Budget {
             requests_max,
             bytes_max,
             refused: AtomicU64::new(0),
-            released: WaitQueue::default(),
+            waiters: WaitQueue::default(),
         }
     }
 
@@ -52,10 +52,12 @@ impl Budget {
         taken
     }
 
+    /// True if a new request of `bytes` does not fit beside those in flight and those that wait.
     fn is_full_for(&self, bytes: usize) -> bool {
-        let (requests, used) = self.in_flight();
-        requests >= self.requests_max
-            || (used > 0 && used.checked_add(bytes).is_none_or(|sum| sum > self.bytes_max))
+        let (reserved, (requests, used)) = (self.waiters.reserved(), self.in_flight());
+        let used = used.saturating_add(reserved.bytes);
+        requests + reserved.requests >= self.requests_max
+            || (used > 0 && used.saturating_add(bytes) > self.bytes_max)
     }
 
     /// Gives back what [`Budget::take`] took.
@@ -99,18 +101,32 @@ impl Permit {
         client: Option<Caller<'_>>,
         bytes: usize,
     ) -> Option<Self> {
-        // Checked first, so that a waiting send does not wake itself by the rollback below.
         if shard.is_full_for(bytes) {
             shard.refused.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let client = match client {
+        let mut client = match client {
             Some((budget, index)) => Some(budget.take(index, bytes)?),
             None => None,
         };
-        let bytes = shard.take(bytes).then_some(bytes);
-        // After a lost race the drop wakes those who found the client's charge in their way.
-        Some(Permit { shard: Arc::clone(shard), client, bytes }).filter(|_| bytes.is_some())
+        Permit::in_turn(shard, &mut client, bytes).or_else(|| {
+            // The failed attempt was briefly counted, and may have made a waiter fail too.
+            shard.waiters.wake_first();
+            None
+        })
+    }
+
+    /// Charges the shard without regard to its waiters. On success, the permit takes over `client`.
+    pub(crate) fn in_turn(
+        shard: &Arc<Budget>,
+        client: &mut Option<Charge>,
+        bytes: usize,
+    ) -> Option<Self> {
+        shard.take(bytes).then(|| Permit {
+            shard: Arc::clone(shard),
+            client: client.take(),
+            bytes: Some(bytes),
+        })
     }
 
     /// Returns the capacity. Waiters are woken only by the drop, so this may be called under a lock.
@@ -123,12 +139,12 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         self.give_back();
-        self.shard.released.wake_all();
-        self.client.iter().for_each(Charge::wake_waiters);
+        self.shard.waiters.wake_first();
     }
 }
 
 #[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use super::*;
 

@@ -5,10 +5,10 @@
 //! load is, and the limit stays exact.
 
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 
-use crate::transport::wait_queue::WaitQueue;
+use super::sync::{AtomicBool, AtomicUsize, Mutex};
+use super::wait_queue::{Reserved, WaitQueue};
 
 /// Bounds the size of a client. Further shards use the same shares again.
 const SHARES_MAX: usize = 64;
@@ -38,8 +38,8 @@ struct Share {
     excess: AtomicUsize,
     /// The appends to this shard that wait for capacity. Only the first one tries to get it.
     turns: WaitQueue,
-    /// Woken when any share of the client gets capacity back.
-    released: Arc<WaitQueue>,
+    /// The sends to any shard that wait for the client's capacity.
+    waiters: Arc<WaitQueue>,
 }
 
 /// One request's part of a [`ClientBudget`], returned when dropped.
@@ -55,7 +55,7 @@ impl ClientBudget {
     pub(crate) fn new(requests_max: usize, bytes_max: usize, shards: usize) -> Self {
         let bytes_max = bytes_max.max(1);
         let count = shards.next_power_of_two().min(SHARES_MAX);
-        let released = Arc::default();
+        let waiters = Arc::default();
         let share = |index| {
             let part =
                 |all: usize| AtomicUsize::new(all / count + usize::from(index < all % count));
@@ -64,7 +64,7 @@ impl ClientBudget {
                 bytes: part(bytes_max),
                 excess: 0.into(),
                 turns: WaitQueue::default(),
-                released: Arc::clone(&released),
+                waiters: Arc::clone(&waiters),
             })
         };
         ClientBudget {
@@ -79,12 +79,23 @@ impl ClientBudget {
     /// Charges a request of `len` bytes to `shard`, or returns `None` if the client is at a limit.
     /// A request larger than the limit takes all of it, so it passes when no bytes are in flight.
     pub(crate) fn take(&self, shard: usize, len: usize) -> Option<Charge> {
+        // Only appends yield to waiting sends. A busy producer would lock out its client's polls otherwise.
+        let reserved = if len > 0 { self.waiters().reserved() } else { Reserved::default() };
+        self.take_leaving(shard, len, reserved)
+    }
+
+    /// As [`ClientBudget::take`], but waits for its turn and for the capacity.
+    pub(crate) async fn acquire(&self, shard: usize, len: usize) -> Charge {
+        self.waiters().join(len).until(|| self.take_leaving(shard, len, Reserved::default())).await
+    }
+
+    fn take_leaving(&self, shard: usize, len: usize, reserved: Reserved) -> Option<Charge> {
         let index = shard & (self.shares.len() - 1);
         let (share, bytes) = (&self.shares[index], len.min(self.bytes_max));
-        if !self.withdraw(index, 1, |share| &share.requests) {
+        if !self.withdraw(index, 1, reserved.requests, |share| &share.requests) {
             return None;
         }
-        if bytes > 0 && !self.withdraw(index, bytes, |share| &share.bytes) {
+        if bytes > 0 && !self.withdraw(index, bytes, reserved.bytes, |share| &share.bytes) {
             share.requests.fetch_add(1, SeqCst);
             return None;
         }
@@ -100,9 +111,8 @@ impl ClientBudget {
         &self.shares[shard & (self.shares.len() - 1)].turns
     }
 
-    /// Woken when a request of this client completes.
-    pub(crate) fn released(&self) -> &WaitQueue {
-        &self.shares[0].released
+    fn waiters(&self) -> &WaitQueue {
+        &self.shares[0].waiters
     }
 
     /// Requests and bytes in flight.
@@ -114,50 +124,50 @@ impl ClientBudget {
         })
     }
 
-    /// Takes `amount` from a counter of share `index`, refilled from the others if necessary.
+    /// Takes `amount` from a counter of share `index`, refilled from the others if necessary, unless
+    /// that leaves less than `reserved`.
     fn withdraw(
         &self,
         index: usize,
         amount: usize,
+        reserved: usize,
         counter: impl Fn(&Share) -> &AtomicUsize,
     ) -> bool {
         let own = counter(&self.shares[index]);
-        if !self.is_transferring.load(SeqCst)
+        if reserved == 0
+            && !self.is_transferring.load(SeqCst)
             && own.fetch_update(SeqCst, SeqCst, |unused| unused.checked_sub(amount)).is_ok()
         {
             return true;
         }
         let _transfer = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut gathered = own.swap(0, SeqCst);
-        if gathered < amount {
+        let (mut gathered, needed) = (own.swap(0, SeqCst), amount + reserved);
+        if gathered < needed {
             self.is_transferring.store(true, SeqCst);
             for share in self.shares[index..].iter().chain(&self.shares[..index]) {
                 // Taking at least half makes the next transfer rare.
-                let part = |unused: usize| (amount - gathered).max(unused / 2).min(unused);
+                let part = |unused: usize| (needed - gathered).max(unused / 2).min(unused);
                 let rest = |unused| (unused > 0).then(|| unused - part(unused));
                 gathered += counter(share).fetch_update(SeqCst, SeqCst, rest).map_or(0, part);
-                if gathered >= amount {
+                if gathered >= needed {
                     break;
                 }
             }
             self.is_transferring.store(false, SeqCst);
         }
-        own.fetch_add(gathered.checked_sub(amount).unwrap_or(gathered), SeqCst);
-        gathered >= amount
+        own.fetch_add(if gathered >= needed { gathered - amount } else { gathered }, SeqCst);
+        gathered >= needed
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
         self.give_back();
+        self.share.waiters.wake_first();
     }
 }
 
 impl Charge {
-    pub(crate) fn wake_waiters(&self) {
-        self.share.released.wake_all();
-    }
-
     /// Returns the capacity, once, without waking anyone.
     pub(crate) fn give_back(&mut self) {
         if std::mem::replace(&mut self.is_returned, true) {
@@ -172,6 +182,7 @@ impl Charge {
 }
 
 #[cfg(test)]
+#[cfg(not(loom))]
 mod tests {
     use super::*;
 

@@ -57,6 +57,10 @@ impl<T> Sender<T> {
         self.queue.is_full()
     }
 
+    pub(crate) fn room(&self) -> usize {
+        self.queue.capacity().unwrap_or(usize::MAX).saturating_sub(self.len())
+    }
+
     /// Messages that wait.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()

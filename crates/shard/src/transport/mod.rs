@@ -3,8 +3,7 @@
 //! `router` picks the shard, `request` travels through its `mailbox`, and the response returns
 //! through a `reply` slot. This layer knows neither `worker` nor `api`.
 //!
-//! `tests/loom.rs` compiles `free`, `wake` and `remote_wake` against loom's atomics, so these three
-//! import their siblings through `super`.
+//! The modules that `tests/loom.rs` compiles against loom's atomics import their siblings through `super`.
 
 pub(crate) mod budget;
 pub(crate) mod client_budget;

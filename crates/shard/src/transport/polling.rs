@@ -1,12 +1,13 @@
-//! Brief polling between a shard and a thread that blocks on it, which saves each of them a wake-up.
+//! Decides how long a thread polls before it sleeps. Callers, shards and the ring executor all ask here.
 //!
-//! Both yield their CPU while they poll, because the kernel may need it to complete the I/O. Each thread
+//! A thread yields its CPU while it polls, because the kernel may need it to complete the I/O. Each thread
 //! keeps an account of the time that polling has saved and lost, and stops for a while when it has
 //! lost more: on a slow device, between rare requests, or on a CPU that another thread wants.
 
 use std::cell::Cell;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use crate::timing::Ticks;
 
@@ -71,12 +72,49 @@ pub struct Scheduler {
     pub cpu: fn() -> usize,
 }
 
+/// What a thread polls for.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Expected {
+    /// The completion of a lone request or I/O operation.
+    Response,
+    /// The request that often follows a response.
+    Request,
+    /// Any work. The user has chosen to poll this long, whether or not it pays.
+    Anything(Duration),
+}
+
+impl Scheduler {
+    /// Polls until `is_done`. Returns false if it is better to sleep.
+    pub fn poll(&self, expected: Expected, is_done: impl Fn() -> bool) -> bool {
+        let Some(mut wait) = self.begin(expected) else { return false };
+        loop {
+            if let Some(has_paid) = wait.step(&is_done) {
+                return has_paid;
+            }
+        }
+    }
+
+    /// Begins a period of polling, unless this thread is pausing.
+    pub(crate) fn begin(&self, expected: Expected) -> Option<Wait<'_>> {
+        let (limit_ns, is_forced) = match expected {
+            Expected::Response => (RESPONSE_NS, false),
+            Expected::Request => (REQUEST_NS, false),
+            Expected::Anything(time) => (time.as_nanos().try_into().unwrap_or(u64::MAX), true),
+        };
+        let now_ns = (self.ticks)();
+        let wait =
+            Wait { scheduler: self, limit_ns, is_forced, began_ns: now_ns, checked_ns: now_ns };
+        (is_forced || now_ns >= ACCOUNT.get().paused_until_ns).then_some(wait)
+    }
+}
+
 const NO_CPU: usize = usize::MAX;
 
 /// Shared by one shard and its callers. On the same CPU neither polls: it would only delay the other.
 #[repr(align(128))]
 pub(crate) struct Polling {
-    scheduler: Scheduler,
+    pub(crate) scheduler: Scheduler,
     shard_cpu: AtomicUsize,
     /// [`NO_CPU`] unless a thread has blocked on the shard since that last polled in vain.
     caller_cpu: AtomicUsize,
@@ -89,10 +127,8 @@ impl Polling {
 
     /// On a caller's thread: returns when `is_answered`, or when it is better to sleep.
     pub(crate) fn await_response(&self, is_answered: impl Fn() -> bool) {
-        if self.note_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
-            && let Some(mut wait) = self.begin(RESPONSE_NS)
-        {
-            while wait.step(&is_answered).is_none() {}
+        if self.note_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed) {
+            self.scheduler.poll(Expected::Response, is_answered);
         }
     }
 
@@ -100,11 +136,6 @@ impl Polling {
     pub(crate) fn has_remote_caller(&self) -> bool {
         let caller = self.caller_cpu.load(Relaxed);
         caller != NO_CPU && caller != self.note_cpu(&self.shard_cpu)
-    }
-
-    /// On the shard: a wait for the next request or, if it `is_serving` one, for the end of that.
-    pub(crate) fn on_shard(&self, is_serving: bool) -> Option<Wait<'_>> {
-        self.begin(if is_serving { RESPONSE_NS } else { REQUEST_NS })
     }
 
     /// The shard has polled in vain.
@@ -120,22 +151,14 @@ impl Polling {
         }
         cpu
     }
-
-    fn begin(&self, limit_ns: u64) -> Option<Wait<'_>> {
-        let now_ns = (self.scheduler.ticks)();
-        (now_ns >= ACCOUNT.get().paused_until_ns).then_some(Wait {
-            scheduler: &self.scheduler,
-            limit_ns,
-            began_ns: now_ns,
-            checked_ns: now_ns,
-        })
-    }
 }
 
 /// One period of polling.
 pub(crate) struct Wait<'a> {
     scheduler: &'a Scheduler,
     limit_ns: u64,
+    /// It neither yields nor counts towards the account.
+    is_forced: bool,
     began_ns: u64,
     checked_ns: u64,
 }
@@ -147,21 +170,23 @@ impl Wait<'_> {
         loop {
             let now_ns = (self.scheduler.ticks)();
             let pause_ns = now_ns.saturating_sub(std::mem::replace(&mut self.checked_ns, now_ns));
-            let gain_ns = if pause_ns > PREEMPTED_NS {
+            let gain_ns = if pause_ns > PREEMPTED_NS && !self.is_forced {
                 -(pause_ns as i64)
             } else if is_done() {
                 SAVED_NS
             } else if now_ns.saturating_sub(self.began_ns) >= self.limit_ns {
                 // This cost CPU time, but delayed nothing.
                 -(self.limit_ns as i64 / 4)
-            } else if now_ns < *yield_ns.get_or_insert(now_ns + SPIN_NS) {
+            } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + SPIN_NS) {
                 std::hint::spin_loop();
                 continue;
             } else {
                 (self.scheduler.yield_cpu)();
                 return None;
             };
-            ACCOUNT.set(ACCOUNT.get().after(gain_ns, now_ns));
+            if !self.is_forced {
+                ACCOUNT.set(ACCOUNT.get().after(gain_ns, now_ns));
+            }
             return Some(gain_ns > 0);
         }
     }
@@ -203,6 +228,17 @@ mod tests {
         assert!(polled_calls(900_000, || {}) < 150, "a slow device");
         assert!(polled_calls(100_000, || {}) > 7_500, "a fast one again");
         assert!(polled_calls(100_000, || _ = pass(3_000_000)) < 20, "a busy CPU");
+    }
+
+    #[test]
+    fn a_chosen_time_is_always_polled_without_yielding() {
+        let scheduler = with_shard_on_cpu_0(|| panic!("it yielded")).scheduler;
+        for _ in 0..100 {
+            let began_ns = pass(0);
+            assert!(!scheduler.poll(Expected::Anything(Duration::from_millis(1)), || false));
+            assert_eq!(pass(0) - began_ns, 1_001_000);
+        }
+        assert!(scheduler.begin(Expected::Response).is_some());
     }
 
     #[test]

@@ -15,9 +15,9 @@
 //! any more, so a shard that comes back to life cannot answer someone else.
 
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::mem;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -28,6 +28,7 @@ use crate::transport::budget::{Budget, Caller, Permit};
 use crate::transport::current::Waiter;
 use crate::transport::polling::Polling;
 use crate::transport::slab::Slab;
+use crate::transport::wait_queue::WaitQueue;
 
 /// The slots of one kind of request to one shard. The alignment keeps it apart from its reference count.
 #[repr(align(128))]
@@ -37,6 +38,8 @@ pub(crate) struct Replies<V, E> {
     pub(crate) polling: OnceLock<Arc<Polling>>,
     budget: Arc<Budget>,
     closed: AtomicBool,
+    /// Woken when the table closes.
+    closing: WaitQueue,
     /// Called with the slot when a caller drops a call whose reply is watched.
     tell: Option<Tell>,
 }
@@ -90,12 +93,13 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
             polling: OnceLock::new(),
             budget: Arc::new(Budget::new(requests, bytes)),
             closed: AtomicBool::new(false),
+            closing: WaitQueue::default(),
             tell,
         })
     }
 
     /// Requests and bytes in flight, and how many requests found no room.
-    pub(crate) fn budget(&self) -> &Budget {
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
         &self.budget
     }
 
@@ -113,7 +117,19 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
 
     /// A slot, as its two ends.
     pub(crate) fn begin(self: &Arc<Self>, permit: Permit) -> Result<Ends<V, E>, Unavailable> {
-        let slot = self.slab.take().ok_or(Unavailable::Busy)?;
+        self.begin_in(self.take_slot().ok_or(Unavailable::Busy)?, permit)
+    }
+
+    /// A slot for [`Replies::begin_in`]. There is none while callers keep too many unread responses.
+    pub(crate) fn take_slot(&self) -> Option<u32> {
+        self.slab.take()
+    }
+
+    pub(crate) fn begin_in(
+        self: &Arc<Self>,
+        slot: u32,
+        permit: Permit,
+    ) -> Result<Ends<V, E>, Unavailable> {
         {
             let mut state = self.lock(slot);
             // Under the lock: either `fail_all` comes later to this slot, or this sees it.
@@ -126,7 +142,7 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
         }
         let claim = Claim { replies: Arc::clone(self), slot };
         let reply = Reply { replies: Arc::clone(self), slot, sent: false };
-        Ok((Call { state: Stage::Waiting(claim) }, reply))
+        Ok((Call { state: Stage::Waiting(claim), batch: None }, reply))
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -136,7 +152,21 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     /// Hands out no slot any more. What is on its way is still answered.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
-        self.budget.released.wake_all();
+        self.closing.wake_first();
+    }
+
+    /// Awaits `wait`, or fails when the table closes.
+    pub(crate) async fn unless_closed<T>(
+        &self,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, Unavailable> {
+        let closed = async { self.closing.join(0).until(|| self.is_closed().then_some(())).await };
+        let (mut wait, mut closed) = (pin!(wait), pin!(closed));
+        poll_fn(|cx| match wait.as_mut().poll(cx) {
+            Poll::Pending => closed.as_mut().poll(cx).map(|()| Err(Unavailable::Closed)),
+            ready => ready.map(Ok),
+        })
+        .await
     }
 
     /// Answers everyone `Closed`, now and for ever. Callable from any thread, any number of times.
@@ -166,6 +196,11 @@ impl<V, E> Replies<V, E> {
         self.slab.get(slot).state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn free(&self, slot: u32) {
+        self.slab.give(slot);
+        self.budget.waiters.wake_first();
+    }
+
     fn answer(&self, slot: u32, result: Result<V, E>) {
         let mut state = self.lock(slot);
         match mem::take(&mut *state) {
@@ -181,7 +216,7 @@ impl<V, E> Replies<V, E> {
             State::Abandoned { permit } => {
                 drop(state);
                 drop(permit);
-                self.slab.give(slot);
+                self.free(slot);
             }
             // `fail_all` was here first; the table is closed and the slot stays out of use.
             other => *state = other,
@@ -240,6 +275,8 @@ impl<V, E: From<Unavailable>> Drop for Reply<V, E> {
 #[must_use = "the request is already queued; await this or call `wait` for its result"]
 pub struct Call<V, E> {
     state: Stage<V, E>,
+    /// A small batch, kept so that the caller frees it. The shard would contend for the allocator's lock.
+    pub(crate) batch: Option<bytes::Bytes>,
 }
 
 enum Stage<V, E> {
@@ -251,7 +288,7 @@ enum Stage<V, E> {
 
 impl<V, E> Call<V, E> {
     pub(crate) fn refused(error: E) -> Self {
-        Call { state: Stage::Refused(error) }
+        Call { state: Stage::Refused(error), batch: None }
     }
 
     /// Returns the error if the request was rejected without being queued. Awaiting the call then
@@ -362,13 +399,13 @@ impl<V, E> Drop for Claim<V, E> {
             }
             State::Answered(unread) => {
                 drop(state);
-                self.replies.slab.give(self.slot);
+                self.replies.free(self.slot);
                 drop(unread);
             }
             // Read by `poll`.
             State::Free => {
                 drop(state);
-                self.replies.slab.give(self.slot);
+                self.replies.free(self.slot);
             }
             State::Abandoned { .. } => unreachable!("only a claim abandons its slot"),
         }

@@ -272,8 +272,8 @@ pub(crate) trait Route {
     /// Delivers `request`; where that cannot be it comes back with the reason.
     fn deliver(&self, to: &Handle, request: Request) -> Option<(Request, Unavailable)>;
 
-    /// True where a delivery would very likely be refused now. Saves the work that precedes it.
-    fn is_full(&self, to: &Handle) -> bool;
+    /// True if the mailbox has no room beyond `reserved` requests. This saves the work before a refused delivery.
+    fn is_full(&self, to: &Handle, reserved: usize) -> bool;
 
     /// The epoch that requests on this route are pinned to.
     fn epoch(&self) -> Option<u64> {
@@ -301,8 +301,8 @@ impl Route for ByMailbox {
         }
     }
 
-    fn is_full(&self, to: &Handle) -> bool {
-        let is_full = to.mailbox.is_full();
+    fn is_full(&self, to: &Handle, reserved: usize) -> bool {
+        let is_full = to.mailbox.is_full() || (reserved > 0 && to.mailbox.room() <= reserved);
         if is_full {
             to.full.fetch_add(1, Ordering::Relaxed);
         }

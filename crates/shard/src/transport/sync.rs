@@ -1,8 +1,10 @@
 //! The transport's atomics, locks and queues. The loom test substitutes its own, so that it checks the
-//! real [`super::wake`], [`super::remote_wake`], [`super::free`] and [`super::slab`], not a copy.
+//! real modules, not a copy.
 
-pub(crate) use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence};
-pub(crate) use std::sync::{Mutex, OnceLock};
+pub(crate) use std::sync::atomic::{
+    AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering, fence,
+};
+pub(crate) use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use crossbeam_channel as channel;
 

@@ -1,53 +1,80 @@
-//! Callers that wait for capacity, in order of arrival. Waking an empty queue costs one load.
+//! Callers that wait for capacity, in order of arrival.
 //!
-//! A waiter registers and then tries again, while a releaser changes its counter and then looks for
-//! waiters. Both use sequentially consistent operations, so one of them sees the other.
+//! Only the first waiter tries to get capacity, and new requests must leave what all waiters have
+//! reserved. A waiter joins and then tries, while a releaser changes its counter and then looks for
+//! waiters. Each has a fence in between, so one of them sees the other.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, fence};
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
+use std::future::poll_fn;
+use std::sync::PoisonError;
+use std::task::Poll;
 
-use crate::transport::current::Waiter;
+use super::current::Waiter;
+use super::sync::{AtomicBool, Mutex, MutexGuard, Ordering, fence};
 
-/// Has one entry per live [`Ticket`].
+/// Capacity that a request must leave for those that wait.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Reserved {
+    pub(crate) requests: usize,
+    pub(crate) bytes: usize,
+}
+
+/// Every request reads it, so the alignment keeps it apart from counters that change.
 #[derive(Default)]
+#[repr(align(128))]
 pub(crate) struct WaitQueue {
     has_tickets: AtomicBool,
-    has_wakers: AtomicBool,
-    tickets: Mutex<BTreeMap<u64, Option<Waiter>>>,
+    tickets: Mutex<Tickets>,
+}
+
+#[derive(Default)]
+struct Tickets {
+    waiters: BTreeMap<u64, Option<Waiter>>,
+    bytes: usize,
 }
 
 /// A position in the queue. Dropping the first one wakes the next.
 pub(crate) struct Ticket<'a> {
     queue: &'a WaitQueue,
     number: u64,
+    bytes: usize,
 }
 
 impl WaitQueue {
     pub(crate) fn is_empty(&self) -> bool {
-        !self.has_tickets.load(SeqCst)
+        !self.has_tickets.load(Ordering::Acquire)
     }
 
-    pub(crate) fn join(&self) -> Ticket<'_> {
+    pub(crate) fn reserved(&self) -> Reserved {
+        if self.is_empty() {
+            return Reserved::default();
+        }
+        let tickets = self.lock();
+        Reserved { requests: tickets.waiters.len(), bytes: tickets.bytes }
+    }
+
+    /// Reserves one request of `bytes` until the ticket is dropped.
+    pub(crate) fn join(&self, bytes: usize) -> Ticket<'_> {
         let mut tickets = self.lock();
-        let number = tickets.last_key_value().map_or(0, |(last, _)| last + 1);
-        tickets.insert(number, None);
-        self.has_tickets.store(true, SeqCst);
-        Ticket { queue: self, number }
+        let number = tickets.waiters.last_key_value().map_or(0, |(last, _)| last + 1);
+        tickets.waiters.insert(number, None);
+        tickets.bytes += bytes;
+        self.has_tickets.store(true, Ordering::Release);
+        fence(Ordering::SeqCst);
+        Ticket { queue: self, number, bytes }
     }
 
-    pub(crate) fn wake_all(&self) {
-        if self.has_wakers.load(SeqCst) && self.has_wakers.swap(false, SeqCst) {
-            let waiters: Vec<_> = self.lock().values_mut().filter_map(Option::take).collect();
-            waiters.into_iter().for_each(Waiter::wake);
+    pub(crate) fn wake_first(&self) {
+        fence(Ordering::SeqCst);
+        if !self.is_empty() {
+            let first = self.lock().waiters.values_mut().next().and_then(Option::take);
+            first.into_iter().for_each(Waiter::wake);
         }
     }
 
     /// No waker is cloned, woken or dropped under this lock.
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Option<Waiter>>> {
+    fn lock(&self) -> MutexGuard<'_, Tickets> {
         self.tickets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -59,27 +86,30 @@ impl fmt::Debug for WaitQueue {
 }
 
 impl Ticket<'_> {
-    pub(crate) fn is_first(&self) -> bool {
-        self.queue.lock().keys().next() == Some(&self.number)
-    }
-
-    /// Asks for one wake-up. The caller must check its condition afterwards.
-    pub(crate) fn register(&self, waker: &Waker) {
-        let waiter = Waiter::new(waker.clone());
-        let _previous = self.queue.lock().insert(self.number, Some(waiter));
-        self.queue.has_wakers.store(true, SeqCst);
-        fence(SeqCst);
+    /// Waits until this ticket is the first and `attempt` succeeds. A failed attempt must not wake the queue.
+    pub(crate) async fn until<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
+        poll_fn(|cx| {
+            let waiter = Waiter::new(cx.waker().clone());
+            let mut tickets = self.queue.lock();
+            let _previous = tickets.waiters.insert(self.number, Some(waiter));
+            let is_first = tickets.waiters.keys().next() == Some(&self.number);
+            drop(tickets);
+            is_first.then(&mut attempt).flatten().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
     }
 }
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut tickets = self.queue.lock();
-        let _own = tickets.remove(&self.number);
-        self.queue.has_tickets.store(!tickets.is_empty(), SeqCst);
-        let next = tickets.iter_mut().next().filter(|(number, _)| **number > self.number);
-        let next = next.and_then(|(_, waiter)| waiter.take());
+        let was_first = tickets.waiters.keys().next() == Some(&self.number);
+        let _own = tickets.waiters.remove(&self.number);
+        tickets.bytes -= self.bytes;
+        self.queue.has_tickets.store(!tickets.waiters.is_empty(), Ordering::Release);
         drop(tickets);
-        next.into_iter().for_each(Waiter::wake);
+        if was_first {
+            self.queue.wake_first();
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use corelog_io::{Platform, Spawn};
 
-use crate::transport::polling::{Polling, Scheduler};
+use crate::transport::polling::{Expected, Polling, Scheduler};
 use crate::transport::records::Lend;
 use crate::worker::shard::{BytesOf, Shard, State};
 
@@ -38,7 +38,8 @@ impl<P: Platform, L> State<P, L> {
                 return;
             }
             let is_serving = awaited_before > 0;
-            let Some(mut wait) = polling.on_shard(is_serving) else { return };
+            let expected = if is_serving { Expected::Response } else { Expected::Request };
+            let Some(mut wait) = polling.scheduler.begin(expected) else { return };
             loop {
                 match wait.step(|| has_work() || (is_serving && awaited() == 0)) {
                     Some(true) => break,

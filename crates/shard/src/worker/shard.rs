@@ -268,7 +268,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         self.waits.look(&self.seat.handle.missed);
         if drained.requests > 0 {
             self.runs.set(self.runs.get() + 1);
-            self.seat.handle.appends.budget().released.wake_all();
+            self.seat.handle.appends.budget().waiters.wake_first();
         }
         drained
     }
@@ -471,7 +471,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<State<P, L>> {
         ByMailbox.deliver(to, request)
     }
 
-    fn is_full(&self, to: &Handle) -> bool {
-        to.index != self.index() && ByMailbox.is_full(to)
+    fn is_full(&self, to: &Handle, reserved: usize) -> bool {
+        to.index != self.index() && ByMailbox.is_full(to, reserved)
     }
 }

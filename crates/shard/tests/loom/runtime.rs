@@ -68,10 +68,6 @@ mod tasks {
 }
 
 mod io {
-    pub(super) fn send_message(_ring: std::os::fd::BorrowedFd<'_>) -> Result<(), ()> {
-        Err(())
-    }
-
     pub(super) fn write<F>(_event: F, bytes: &[u8]) -> usize {
         super::EVENT.notify();
         bytes.len()
@@ -112,7 +108,7 @@ fn a_buffer_is_reused_only_after_its_readers() {
 fn woken_tasks_reach_an_executor_that_falls_asleep() {
     model(|| {
         let event = std::fs::File::open("/dev/null").unwrap().into();
-        let remote = Arc::new(remote::Remote::new(event, None));
+        let remote = Arc::new(remote::Remote::new(event));
         let wakers = [0, 1].map(|task| {
             let remote = Arc::clone(&remote);
             thread::spawn(move || {

@@ -9,6 +9,7 @@ mod overload;
 mod polls_at_once;
 mod reopening;
 mod retention;
+mod sending;
 mod serving;
 mod statistics;
 mod threads;

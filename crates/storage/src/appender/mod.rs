@@ -9,7 +9,7 @@
 //! When bytes leave: a full window at once, next to others in flight; the partial rest only when
 //! nothing is in flight and someone waits for it, a threshold was reached, `flush_after` has passed,
 //! or another partition waits for the handle. So while a write is out, what arrives gathers, and one
-//! write then answers all of it.
+//! write then answers all of it. Only the end of a lone awaited batch is written beside its beginning.
 //! Every write also waits for the shard's scheduler (`scheduling`).
 //! `sizing` says how long a window is, `regroup` when that write waits a turn for more.
 
@@ -77,7 +77,7 @@ pub(crate) enum Action<S> {
     /// Give the answers, let the tasks run that they wake, then [`Appender::regrouped`].
     Regroup,
     /// Come back after `flush_after`: [`Appender::flush_due`].
-    FlushTimer,
+    FlushTimer { is_awaited: bool },
     /// No buffer, no timestamp, or backpressure: try again shortly ([`Appender::retry`]).
     Retry,
     /// Push this batch into the journal, before anything else.
@@ -379,7 +379,7 @@ impl<D: Disk, A> Appender<D, A> {
             self.flush_now &= self.tail.is_dirty();
             if self.tail.is_dirty() && !self.busy.flush_timer && !self.flush_now {
                 self.busy.flush_timer = true;
-                return Some(Action::FlushTimer);
+                return Some(Action::FlushTimer { is_awaited: !self.waiting.is_empty() });
             }
             if !self.tail.is_dirty() && self.current.is_none() {
                 self.tail.release();
@@ -488,11 +488,16 @@ impl<D: Disk, A> Appender<D, A> {
     }
 
     fn partial_is_due(&self) -> bool {
-        if !self.tail.is_dirty() || !self.writes.is_empty() || self.regroup.holds() {
+        // The end of a lone batch need not wait for its beginning.
+        let is_lone = self.ends.len() == 1
+            && self.current.is_none()
+            && self.pending.is_empty()
+            && !self.waiting.is_empty();
+        if !self.tail.is_dirty() || !(self.writes.is_empty() || is_lone) || self.regroup.holds() {
             return false;
         }
         let unsent_bytes = self.tail.end() - self.tail.sent();
-        // With nothing in flight, whoever waits behind `written` waits for the tail.
+        // A request that waits for more than `written` waits for the tail.
         self.waiting.wanted() > self.written.next_offset
             || self.flush_now
             || self.awaits_sync()

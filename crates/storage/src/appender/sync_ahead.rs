@@ -17,12 +17,15 @@ const PACE_BYTES: u64 = 128 << 10;
 pub(super) struct SyncAhead {
     /// During a sync, batches that begin after this position are paced.
     limit: u64,
+    /// The scheduler wants the device flushed.
+    is_requested: bool,
 }
 
 impl SyncAhead {
     /// A sync begins while the log ends at `end`, `left` bytes before the end of the segment.
     pub(super) fn began(&mut self, end: u64, left: u64) {
         self.limit = end + (left / 3).max(STEP_MIN);
+        self.is_requested = false;
     }
 
     pub(super) fn waited(&mut self) {
@@ -35,11 +38,16 @@ impl<D: Disk, A> Appender<D, A> {
         self.config.segment_bytes.saturating_sub(self.tail.end())
     }
 
-    /// A flush slows the writes beside it, so the first comes only after a third of the segment.
+    /// A flush slows the writes beside it, so a burst is first synced after a third of the segment.
     pub(super) fn is_sync_ahead_due(&self) -> bool {
         let unsynced = self.written.position.saturating_sub(self.durable.position);
         let is_growing = self.lifecycle.is_open() && !self.roll.blocks();
-        is_growing && unsynced >= (self.segment_left() / 2).max(STEP_MIN)
+        let is_large = unsynced >= (self.segment_left() / 2).max(STEP_MIN);
+        is_growing && (is_large || self.sync_ahead.is_requested)
+    }
+
+    pub(crate) fn request_sync(&mut self) {
+        self.sync_ahead.is_requested = true;
     }
 
     pub(super) fn outruns_sync(&self) -> bool {

@@ -68,7 +68,9 @@ impl<P: Platform> Core<P> {
             Step::Submit => {
                 self.after(self.shared.platform().spawn().turn_to_io(), State::submitted)
             }
-            Step::Timer(time, position) => self.sleep(time, move |s| s.timer_ended(position)),
+            Step::Timer(time, position) => {
+                self.sleep(self.shared.write_delay(time), move |s| s.timer_ended(position))
+            }
             Step::Tick => self.sleep(TICK, State::tick),
             Step::Drain(member) => self.after(caught(member.drain(), drop), State::drained),
             Step::Reached(member, level, end) => call(&member, |member| member.reached(level, end)),

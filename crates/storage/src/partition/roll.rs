@@ -88,7 +88,7 @@ async fn finish_file<P: Platform, A: Answer>(
     };
     file.set_len(end.position).await?;
     inner.view.tally.add(|c| &c.syncs, 1);
-    file.sync().await
+    inner.shared.sync_segment(&file).await
 }
 
 /// The next segment takes over; its file is empty and its name durable.

@@ -16,6 +16,9 @@ use crate::error::PollError;
 use crate::resources::windows::IDLE_TICKS;
 use crate::resources::{BytesOf, Held};
 
+/// The fewest bytes that are worth verifying before they are polled, and the most that may delay other tasks.
+const VERIFY_AHEAD: [u64; 2] = [64 << 10, 2 << 20];
+
 /// Serves batches from `segment`, which holds the selection's next offset: at least one, or the
 /// reason why not.
 pub(super) async fn serve<P: Platform>(
@@ -38,7 +41,7 @@ pub(super) async fn serve<P: Platform>(
     let mut cursor = Cursor::new(source, start);
     let mut found = next(&mut cursor, &want, wanted).await?;
     let after = view.segments.borrow().after(segment);
-    let mut goes_on = None;
+    let (mut goes_on, run_before) = (None, reader.run);
     while let Some(batch) = found {
         let (begin, end) = (cursor.at.position - batch.header.batch_length, cursor.at.position);
         let taken = take(selection, &view.slices, &batch, cursor.window_cost(), held);
@@ -76,6 +79,11 @@ pub(super) async fn serve<P: Platform>(
     if let Some((base_offset, position)) = goes_on {
         if reader.is_counted {
             cursor.read_ahead(&Want { bytes: 0, run: reader.pace, ..want });
+            // With more readers, the shard serves one while another consumes.
+            let served = reader.run - run_before;
+            if view.shared.readers() == 1 && view.config.verify_reads && served >= VERIFY_AHEAD[0] {
+                cursor.source.verify_ahead(cursor.at, served.min(VERIFY_AHEAD[1]));
+            }
         }
         let index = cursor.source.excerpt(position);
         view.hints.borrow_mut().put(Hint { next, segment, position, base_offset, index, ..reader });

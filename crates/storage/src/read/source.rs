@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
-use corelog_format::IndexEntry;
-use corelog_io::{IoError, IoOp, Open, Platform};
+use corelog_format::{IndexEntry, Scan, Step};
+use corelog_io::{IoError, IoOp, Open, Platform, Spawn};
 
 use super::LogView;
 use super::hints::Hint;
@@ -15,6 +15,7 @@ use crate::resources::window::{Cut, Window};
 use crate::resources::windows::Stage;
 use crate::resources::{BytesOf, FileOf};
 use crate::segment::index::{self, SparseIndex};
+use crate::segment::scanner::expect_at;
 use crate::segment::set::index_path;
 
 /// Index entries that a reader carries from poll to poll: 16 MiB of log by default.
@@ -261,6 +262,26 @@ impl<P: Platform> Source<P> {
                 return;
             }
         }
+    }
+
+    /// Verifies the next `bytes` from `at` on, as far as they are read, while the reader consumes its last
+    /// poll. It stops at any fault, which the reader then finds itself.
+    pub(super) fn verify_ahead(&self, at: Start, bytes: u64) {
+        let (view, segment) = (Rc::clone(&self.view), self.segment);
+        let (expect, until) = (expect_at(view.place.partition_id, at.offset), at.position + bytes);
+        let mut scan = Scan::new(at.position, self.end, u64::MAX, expect);
+        self.view.shared.platform().spawn().spawn(async move {
+            view.shared.reads_sent().await;
+            while scan.position() < until
+                && let Some(window) = view.life.window(segment, scan.position())
+                && !window.is_sound(&(scan.position()..scan.position() + 1))
+                && let Some(read) = window.bytes()
+                && let Step::Batch { at, .. } =
+                    scan.next(&read.as_ref()[window.range(&read, scan.position())])
+            {
+                window.verified(at..scan.position());
+            }
+        });
     }
 }
 

@@ -16,9 +16,6 @@ use super::tail_cache::Memory;
 use super::window::Window;
 use super::windows::{IDLE_TICKS, Stage, Windows};
 
-/// Written buffers of at least this size count towards [`Cache::unpolled_bytes`].
-const STREAM_CHUNK: usize = 256 << 10;
-
 pub(super) struct Cache<S> {
     limit: usize,
     /// Written buffers of all tails, the oldest first.
@@ -28,9 +25,6 @@ pub(super) struct Cache<S> {
     pub(super) readers: Readers,
     /// The tick at which a poll was last served from a tail.
     pub(super) tail_read: u64,
-    /// Bytes of large writes since the last poll. Beyond twice the limit, the tails keep only an eighth of it:
-    /// nobody follows them, and reusing a few buffers is faster than cycling through all.
-    pub(super) unpolled_bytes: usize,
 }
 
 struct CachedChunk<S> {
@@ -68,7 +62,6 @@ impl<S: SharedBytes> Cache<S> {
             windows: Windows::new(),
             readers: Readers::default(),
             tail_read: 0,
-            unpolled_bytes: 0,
         }
     }
 
@@ -82,9 +75,6 @@ impl<S: SharedBytes> Cache<S> {
         number: u64,
         bytes: usize,
     ) {
-        if bytes >= STREAM_CHUNK {
-            self.unpolled_bytes += bytes;
-        }
         self.chunk_bytes += bytes;
         self.chunks.push_back(CachedChunk { memory: Rc::downgrade(memory), number, bytes });
     }
@@ -113,9 +103,6 @@ impl<S: SharedBytes> Cache<S> {
 
     /// Evicts one buffer, if a budget is exceeded.
     pub(super) fn evict_excess(&mut self) -> Option<Evicted<S>> {
-        if self.unpolled_bytes / 2 > self.limit && self.chunk_bytes > self.limit / 8 {
-            return self.evict_chunk();
-        }
         if self.bytes() <= self.limit {
             return None;
         }
@@ -181,18 +168,6 @@ mod tests {
             }
             assert_eq!(excess(&mut cache), gone, "{chunks} chunks, {windows} windows");
         }
-    }
-
-    #[test]
-    fn a_stream_that_nobody_polls_keeps_an_eighth() {
-        let (memory, mut cache) = (Rc::new(RefCell::new(Memory::new(0))), Plain::new(8 << 20));
-        let mut kept = Vec::new();
-        for number in 0..18 {
-            cache.push_chunk(&memory, number, 1 << 20);
-            excess(&mut cache);
-            kept.push(cache.bytes() >> 20);
-        }
-        assert_eq!(kept[14..], [8, 8, 1, 1]);
     }
 
     #[test]

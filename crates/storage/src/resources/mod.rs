@@ -318,7 +318,6 @@ impl<P: Platform> Shared<P> {
         let mut cache = self.inner.cache.borrow_mut();
         let tick = cache.readers.advance(self.platform().clock().now_us());
         cache.windows.advance(tick);
-        cache.unpolled_bytes = 0;
         tick
     }
 
@@ -340,7 +339,7 @@ impl<P: Platform> Shared<P> {
     /// Notes that a poll was served from a tail.
     pub(crate) fn tail_was_read(&self) {
         let mut cache = self.inner.cache.borrow_mut();
-        (cache.tail_read, cache.unpolled_bytes) = (cache.readers.tick(), 0);
+        cache.tail_read = cache.readers.tick();
     }
 
     /// Gives up what is over the budget. Bytes are dropped outside of the borrow: giving memory

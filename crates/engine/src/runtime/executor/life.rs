@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::affinity;
 use super::clock::RealClock;
-use super::placement::{self, Pinning, Place};
+use super::placement::{self, Place};
 use super::ring_executor::Ring;
 use super::spawn::RealSpawn;
 use super::threads::{RuntimeOptions, ShardEnd, ShardFacts, ShardMain};
@@ -48,14 +48,6 @@ pub(in crate::runtime) struct Seat {
     pub(in crate::runtime) near: Weak<Near>,
     /// The probe file, by a path that leads to a descriptor the starter keeps open.
     pub(in crate::runtime) template: PathBuf,
-}
-
-impl Seat {
-    /// Whether the shard may poll instead of sleeping: only if it need not share a CPU with another
-    /// shard, and the kernel can complete I/O on a second one.
-    pub(in crate::runtime) fn may_spin(&self) -> bool {
-        self.options.pinning != Pinning::Never && self.options.shards.max(2) <= self.allowed.len()
-    }
 }
 
 /// A runtime's executor, on its thread.
@@ -164,7 +156,6 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
     let place = (seat.direct, seat.near.upgrade());
     let cpus = affinity::set_of(&seat.allowed);
     let writes = WriteOptions::new(runtime, options.sync_method, seat.direct, seat.home.kind, cpus);
-    let anticipates = seat.may_spin() && options.anticipate;
     let volumes = Volumes::new(seat.home.device, seat.ops, writes);
     let io = Rc::new(ShardIo::new(runtime, volumes, adopter, place, options.memory, meter));
     let spawn = RealSpawn::new(runtime, seat.number, Arc::clone(&options.on_panic));
@@ -172,7 +163,7 @@ fn serve<E: Executor>(shard: Ready<E>, main: &ShardMain) -> ShardEnd {
         RealDisk::new(Rc::clone(&io)),
         RealClock::new(runtime, options.floor_us, options.previous_run_us, options.events.clone()),
         spawn.clone(),
-        anticipates,
+        options.polling.anticipate,
     );
     let turned = catch_unwind(AssertUnwindSafe(|| {
         executor.run(async {

@@ -27,14 +27,12 @@ impl Executor for Ring {
             // The CPU may have gone; the shard runs unpinned then.
             seat.place = Place::Anywhere;
         }
-        let spin = seat.options.spin;
         let options = ring::Options {
             pool: seat.options.io_memory,
             lockable: memlock::share(seat.options.io_memory, seat.options.shards),
             huge_pages: seat.options.huge_pages,
             prefault: seat.options.prefault,
-            spin: (seat.may_spin() && !spin.is_zero()).then_some(spin),
-            anticipate: seat.may_spin() && spin.is_zero() && seat.options.anticipate,
+            polling: seat.options.polling,
             io_threads: (seat.options.runtime == Runtime::Epoll)
                 .then(|| affinity::set_of(&seat.allowed)),
             ..ring::Options::default()

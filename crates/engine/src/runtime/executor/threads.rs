@@ -26,6 +26,7 @@ use crate::runtime::fs::sync_method::SyncMethod;
 use crate::runtime::glommio::watch::Watch;
 use crate::runtime::memory::pages::PoolPages;
 use crate::runtime::platform::RealPlatform;
+use crate::runtime::polling::Polling;
 use crate::runtime::start_error::StartError;
 
 /// How long a shard thread with a CPU of its own may take to become ready before it is replaced; each
@@ -47,10 +48,7 @@ pub(crate) struct RuntimeOptions {
     pub(crate) cpus: Option<Vec<usize>>,
     /// Whether every shard gets a CPU of its own.
     pub(crate) pinning: Pinning,
-    /// How long an executor without work polls before it parks.
-    pub(crate) spin: Duration,
-    /// Whether a sleep ends just before the operation that is waited for; the ring runtime's.
-    pub(crate) anticipate: bool,
+    pub(crate) polling: Polling,
     /// `None` chooses by measurement.
     pub(crate) sync_method: Option<SyncMethod>,
     /// What to do where O_DIRECT is refused.
@@ -112,7 +110,7 @@ pub(crate) struct ShardThreads {
 /// What the start found out; for statistics and the doctor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RuntimeFacts {
-    /// Files are opened with O_DIRECT. False: buffered handles stand in for them, by request.
+    /// Reads and writes bypass the page cache.
     pub(crate) direct: bool,
     /// What differs by shard.
     pub(crate) shards: Vec<ShardFacts>,
@@ -184,7 +182,7 @@ impl ShardThreads {
             found.push(facts);
             shards.push(shard.told_to_go()?);
         }
-        let facts = RuntimeFacts { direct: probed.direct, shards: found };
+        let facts = RuntimeFacts { direct: probed.bypasses_cache, shards: found };
         Ok(ShardThreads { shards, watch, files, facts, _near: near })
     }
 

@@ -26,8 +26,10 @@ pub enum DirectIo {
 /// The outcome of a probe.
 #[derive(Debug)]
 pub(in crate::runtime) struct Probed {
-    /// True where O_DIRECT works.
+    /// Files can be opened with O_DIRECT.
     pub(in crate::runtime) direct: bool,
+    /// Writes really bypass the page cache.
+    pub(in crate::runtime) bypasses_cache: bool,
     /// The file system of the data directory.
     pub(in crate::runtime) home: FileSystem,
     /// A file of one block that glommio can open to learn about the device. It has no name any more.
@@ -41,7 +43,7 @@ pub enum DirectIoError {
     /// The file system refuses O_DIRECT, and [`DirectIo::Required`] is set.
     #[error(
         "the file system of {dir} ({file_system}) rejects O_DIRECT on {step} ({source}): move \
-         the data directory to one that supports it (ext4, xfs, btrfs), or choose \
+         the data directory to one that supports it (ext4, xfs), or choose \
          DirectIo::Preferred to use the page cache"
     )]
     Refused {
@@ -103,8 +105,11 @@ fn attempt(dir: &Path, direct: bool) -> Result<Probed, (&'static str, io::Error)
         file => (file?, direct),
     };
     let home = FileSystem::of(&file);
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    let is_buffered = |flags| home.kind.buffers_direct_writes(flags, &release);
+    let bypasses_cache = direct && !rustix::fs::ioctl_getflags(&file).is_ok_and(is_buffered);
     let file = if suits_glommio { file } else { memory_file().map_err(|error| ("open", error))? };
-    Ok(Probed { direct, home, file })
+    Ok(Probed { direct, bypasses_cache, home, file })
 }
 
 /// One block through a file that is removed as soon as it is open.

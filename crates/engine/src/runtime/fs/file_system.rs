@@ -3,6 +3,8 @@
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use rustix::fs::IFlags;
+
 const EXT: u32 = 0x0000_EF53;
 const XFS: u32 = 0x5846_5342;
 const BTRFS: u32 = 0x9123_683E;
@@ -41,6 +43,16 @@ impl Kind {
         self.0.is_some_and(|magic| magic != FUSE)
     }
 
+    /// Whether this `release` of Linux passes `O_DIRECT` writes to a file with `flags` through the page cache.
+    /// btrfs does that to checksummed files from 6.15 on. Since 7.3 it copies the bytes instead.
+    pub(super) fn buffers_direct_writes(self, flags: IFlags, release: &str) -> bool {
+        let version: Vec<u32> =
+            release.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+        self.0 == Some(BTRFS)
+            && !flags.contains(IFlags::NOCOW)
+            && (vec![6, 15]..vec![7, 3]).contains(&version)
+    }
+
     pub(super) fn name(self) -> String {
         let name = match self.0 {
             None => "unknown",
@@ -74,5 +86,21 @@ impl FileSystem {
     pub(super) fn of(file: impl AsFd) -> FileSystem {
         let device = rustix::fs::fstat(&file).map_or(0, |stat| stat.st_dev);
         FileSystem { device, kind: Kind::of(file) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn some_kernels_buffer_direct_writes_to_checksummed_btrfs_files() {
+        for (release, buffers) in
+            [("6.8.0-9", false), ("6.15.0", true), ("7.2-rc1", true), ("7.3.0", false)]
+        {
+            let on = |magic, flags| Kind(Some(magic)).buffers_direct_writes(flags, release);
+            assert_eq!(on(BTRFS, IFlags::empty()), buffers, "{release}");
+            assert!(!on(BTRFS, IFlags::NOCOW) && !on(EXT, IFlags::empty()));
+        }
     }
 }

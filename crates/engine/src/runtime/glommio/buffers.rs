@@ -5,55 +5,64 @@
 
 use std::cell::RefCell;
 
+use corelog_io::BLOCK;
 use glommio::io::DmaBuffer;
 
-use super::pool::Pool;
+use crate::runtime::memory::pages::{self, PoolPages};
 
 thread_local! {
-    static POOL: RefCell<Option<Pool>> = const { RefCell::new(None) };
+    /// The address of glommio's pool, and which of its blocks are initialised.
+    static POOL: RefCell<(usize, Vec<bool>)> = const { RefCell::new((0, Vec::new())) };
 }
 
-/// Keeps a pool installed on this thread. Drop it before the executor.
-pub(super) struct Installed(());
+/// Keeps the pool known to [`allocate`]. Drop it before the executor.
+pub(super) struct Installed {
+    /// The end of the pool, whose length is unknown. glommio would prefer it for small buffers.
+    _unused: Vec<DmaBuffer>,
+}
 
-/// Makes [`allocate`] and [`note_read`] grow `pool`.
-pub(super) fn install(pool: Pool) -> Installed {
-    POOL.set(Some(pool));
-    Installed(())
+/// Locates the executor's unused pool of `len` bytes, so that each of its blocks is zeroed only once.
+pub(super) fn install(len: usize, huge: bool, prefault: bool) -> (Installed, PoolPages) {
+    // The buddy allocator's own tables take less than the part that these halves leave.
+    let sizes = (1..8).map(|shift| len >> shift).filter(|size| *size >= BLOCK);
+    let mut parts: Vec<_> = sizes.clone().map(glommio::allocate_dma_buffer).collect();
+    let is_adjacent =
+        |pair: &[DmaBuffer]| pair[0].as_ptr().wrapping_add(pair[0].len()) == pair[1].as_ptr();
+    assert!(parts.windows(2).all(is_adjacent), "glommio's pool has an unknown layout");
+    let (start, usable) = (parts[0].as_mut_ptr(), sizes.clone().sum::<usize>());
+    // SAFETY: `parts` own the range.
+    let pages = unsafe { pages::request(start, usable, huge) };
+    let smaller = (8..).map(|shift| len >> shift).take_while(|size| *size >= BLOCK);
+    let _unused = smaller.map(glommio::allocate_dma_buffer).collect();
+    drop(parts);
+    POOL.set((start.addr(), vec![false; usable / BLOCK]));
+    if prefault {
+        drop(sizes.map(allocate).collect::<Vec<_>>());
+    }
+    (Installed { _unused }, pages)
 }
 
 impl Drop for Installed {
     fn drop(&mut self) {
-        POOL.set(None);
+        POOL.take();
     }
 }
 
-/// A buffer of `len` bytes that holds zeros or the bytes of an earlier buffer.
+/// A buffer of `len` bytes, a multiple of [`BLOCK`], that holds zeros or the bytes of an earlier buffer.
 pub(in crate::runtime) fn allocate(len: usize) -> DmaBuffer {
-    POOL.with_borrow_mut(|pool| {
-        loop {
-            let mut buffer = glommio::allocate_dma_buffer(len);
-            if pool.as_ref().is_some_and(|pool| pool.holds(buffer.as_ptr())) {
-                return buffer;
+    assert!(len.is_multiple_of(BLOCK), "{len} bytes are not whole blocks");
+    let mut buffer = glommio::allocate_dma_buffer(len);
+    POOL.with_borrow_mut(|(start, initialised)| {
+        for at in (0..len).step_by(BLOCK) {
+            let block = buffer.as_mut_ptr().wrapping_add(at);
+            let known = initialised.get_mut(block.addr().wrapping_sub(*start) / BLOCK);
+            if !known.is_some_and(|known| std::mem::replace(known, true)) {
+                // SAFETY: the buffer owns this block.
+                unsafe { block.write_bytes(0, BLOCK) };
             }
-            if !pool.as_mut().is_some_and(|pool| pool.grow(len)) {
-                // SAFETY: the buffer owns `len` writable bytes at this pointer.
-                unsafe { buffer.as_mut_ptr().write_bytes(0, len) };
-                return buffer;
-            }
-        }
-    })
-}
-
-/// Grows the pool if a read did not fit into it. glommio allocates the buffers of reads itself.
-pub(in crate::runtime) fn note_read(bytes: &[u8]) {
-    POOL.with_borrow_mut(|pool| {
-        if let Some(pool) = pool
-            && !pool.holds(bytes.as_ptr())
-        {
-            pool.grow(bytes.len());
         }
     });
+    buffer
 }
 
 #[cfg(test)]
@@ -67,7 +76,7 @@ mod tests {
         executor.run(async {
             let forty = || -> Vec<_> { (0..40).map(|_| allocate(16 << 10)).collect() };
             forty().iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(0xEE));
-            let _pool = install(Pool::new(POOL, false, usize::MAX).0);
+            let _pool = install(POOL, false, false);
             for buffer in forty() {
                 assert!(!buffer.as_bytes().windows(8).any(|bytes| bytes == [0xEE; 8]));
             }
@@ -75,21 +84,13 @@ mod tests {
     }
 
     #[test]
-    fn glommio_never_hands_out_the_inactive_part_of_a_pool() {
+    fn pools_of_all_sizes_are_found_and_zeroed_once() {
         for len in (16..=26).map(|shift| 1 << shift) {
             let executor = glommio::LocalExecutorBuilder::default().io_memory(len).make().unwrap();
             executor.run(async {
-                let (mut pool, _) = Pool::new(len, true, usize::MAX);
-                let mut held = Vec::new();
-                loop {
-                    let buffer = glommio::allocate_dma_buffer(4096);
-                    let is_active = pool.holds(buffer.as_ptr());
-                    assert_eq!(format!("{buffer:?}").contains("UringBuffer"), is_active, "{len}");
-                    held.push(buffer);
-                    if !is_active && !pool.grow(4096) {
-                        break;
-                    }
-                }
+                let _pool = install(len, true, false);
+                allocate(len / 2).as_bytes_mut()[BLOCK] = 7;
+                assert_eq!(allocate(len / 2).as_bytes()[BLOCK], 7, "{len}");
             });
         }
     }

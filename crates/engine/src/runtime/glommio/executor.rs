@@ -14,14 +14,12 @@ use glommio::{CpuSet, LocalExecutor, LocalExecutorBuilder, Placement, PoolPlacem
 use super::buffers::{self, Installed};
 use super::error::os_error;
 use super::interrupt;
-use super::pool::Pool;
 use super::timers::Timers;
 use super::watch::Heart;
 use crate::runtime::executor::life::{Executor, Seat};
 use crate::runtime::executor::placement::Place;
 use crate::runtime::executor::spawn::RealSpawn;
 use crate::runtime::fs::handle::Adopter;
-use crate::runtime::memory::memlock;
 use crate::runtime::memory::pages::PoolPages;
 use crate::runtime::start_error::StartError;
 
@@ -41,7 +39,7 @@ pub(in crate::runtime) struct Glommio {
 }
 
 impl Executor for Glommio {
-    /// Builds the executor, takes over its pool before any I/O, and opens the template file, which
+    /// Builds the executor, locates its pool before any I/O, and opens the template file, which
     /// primes glommio's probe of the device.
     fn make(seat: &mut Seat) -> Result<Glommio, StartError> {
         let executor = placement(seat).and_then(|placement| build(seat, placement)).or_else(|_| {
@@ -51,12 +49,10 @@ impl Executor for Glommio {
         });
         let executor = executor.map_err(StartError::Executor)?;
         let (options, heart) = (&seat.options, Arc::clone(&seat.heart));
-        let lockable = memlock::share(options.io_memory, options.shards);
         heart.enter(&interrupt::this_thread());
         let opened = executor.run(async {
-            let (mut pool, pages) = Pool::new(options.io_memory, options.huge_pages, lockable);
-            while options.prefault && pool.grow(1) {}
-            let pool = buffers::install(pool);
+            let (pool, pages) =
+                buffers::install(options.io_memory, options.huge_pages, options.prefault);
             let timers = Timers::start(Arc::clone(&heart))?;
             let template = OpenOptions::new().read(true).write(true).dma_open(&seat.template).await;
             Ok((template.map_err(os_error::<()>)?, pool, timers, pages))
@@ -110,7 +106,7 @@ fn placement(seat: &Seat) -> io::Result<Placement> {
     Ok(match seat.place {
         Place::Pinned(cpu) => Placement::Fixed(cpu),
         // An unbound executor never spins.
-        Place::Anywhere if seat.may_spin() && !seat.options.spin.is_zero() => {
+        Place::Anywhere if !seat.options.polling.spin.is_zero() => {
             let online = CpuSet::online().map_err(os_error)?;
             Placement::Fenced(online.filter(|location| seat.allowed.contains(&location.cpu)))
         }
@@ -123,7 +119,7 @@ fn build(seat: &Seat, placement: Placement) -> io::Result<LocalExecutor> {
         .name("corelog")
         .io_memory(seat.options.io_memory)
         .preempt_timer(PREEMPT_EVERY)
-        .spin_before_park(if seat.may_spin() { seat.options.spin } else { Duration::ZERO })
+        .spin_before_park(seat.options.polling.spin)
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1))
         .make()
         .map_err(os_error)

@@ -6,13 +6,11 @@
 //! A ring message would break its count of requests. Before Linux 6.0 the thread is replaced instead.
 #![allow(unsafe_code, reason = "glommio's rings can only be named by number")]
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::os::fd::RawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 use std::task::{Wake, Waker};
-
-use super::registration::all_rings;
 
 /// A thread's `syscall` file. Unlike a thread id, it can never refer to a later thread.
 struct Interrupt(File);
@@ -42,6 +40,15 @@ impl Wake for Interrupt {
             all_rings().into_iter().flatten().find(|polled| cancel(ring, *polled));
         }
     }
+}
+
+/// The rings of this process.
+fn all_rings() -> Option<Vec<RawFd>> {
+    let ring = |entry: fs::DirEntry| {
+        fs::read_link(entry.path()).ok().filter(|to| to.as_os_str() == "anon_inode:[io_uring]")?;
+        entry.file_name().to_str()?.parse().ok()
+    };
+    Some(fs::read_dir("/proc/self/fd").ok()?.flatten().filter_map(ring).collect())
 }
 
 /// Cancels a request of `ring` on the descriptor `fd`. Returns whether there was one.

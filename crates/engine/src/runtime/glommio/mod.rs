@@ -10,7 +10,6 @@
 //! | `counts` | what the executor has done so far |
 //! | `fd` | raw descriptors |
 //! | `buffers` | its buffers, initialised |
-//! | `pool`, `registration` | grow its buffer pool on demand, on huge pages |
 //! | `readable` | waits for descriptors that are none of its files |
 //! | `error` | its errors, reduced to the system's |
 
@@ -20,9 +19,7 @@ pub(super) mod error;
 pub(super) mod executor;
 pub(super) mod fd;
 mod interrupt;
-mod pool;
 pub(super) mod readable;
-mod registration;
 pub(super) mod tasks;
 pub(super) mod timers;
 pub(super) mod watch;

@@ -82,7 +82,6 @@ impl Boxes {
         match (self, piece) {
             _ if len == 0 => RealBytes::new(&[], Held::Nothing),
             (_, Piece::Glommio(result)) => {
-                crate::runtime::glommio::buffers::note_read(&result);
                 let (start, charge) = (NonNull::from(&*result).cast(), Rc::new(charge));
                 RealBytes { start, len, held: Held::Read { result, charge } }
             }

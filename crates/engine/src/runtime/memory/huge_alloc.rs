@@ -25,8 +25,7 @@ pub(in crate::runtime) fn huge_page_bytes() -> usize {
 /// static ALLOCATOR: corelog::machine::HugePageAlloc = corelog::machine::HugePageAlloc;
 /// ```
 ///
-/// Without it the engine does the same to its pools after the fact, where the kernel allows it
-/// (Linux 6.1 or newer).
+/// Only the glommio runtime needs it: before Linux 6.1, or if it has enough locked memory to pin its pools.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct HugePageAlloc;
 

@@ -1,13 +1,20 @@
-//! On what pages the buffer pools lie, and how that is told.
+//! Requests huge pages for a buffer pool, and reports what was granted.
+#![allow(unsafe_code, reason = "advises and touches the memory of a pool")]
 
 use std::fs;
+
+use rustix::mm::{Advice, madvise};
+
+use super::huge_alloc::huge_page_bytes;
+
+/// Since Linux 6.1.
+const MADV_COLLAPSE: libc::c_int = 25;
 
 /// The type of memory pages that back a shard's buffer pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PoolPages {
-    /// Huge pages from the start: those of the ring runtime, or given by the host's allocator (such as
-    /// [`crate::machine::HugePageAlloc`]) or its system-wide setting.
+    /// Huge pages from the start.
     Huge,
     /// Huge pages, into which the engine collapsed the pool after allocating it.
     Collapsed,
@@ -25,24 +32,49 @@ pub enum SmallBecause {
     PoolSize,
     /// Transparent huge pages are switched off on this system.
     SwitchedOff,
-    /// The pool is not registered (RLIMIT_MEMLOCK, usually). It may still get huge pages.
+    /// The ring runtime's pool is not registered (RLIMIT_MEMLOCK, usually). It may still get huge pages.
     NotRegistered,
-    /// The registration of glommio's pool cannot be changed (before Linux 5.13) or found.
+    /// Never reported; see [`SmallBecause::NoMemory`].
     OldKernel,
-    /// The kernel found no free huge pages, or cannot move glommio's pool to them (before Linux 6.1).
+    /// The kernel found no free huge pages, or glommio has already pinned small ones, which
+    /// [`crate::machine::HugePageAlloc`] prevents.
     NoMemory,
 }
 
-/// Transparent huge pages are switched off on this system, or there are none.
-pub(in crate::runtime) fn is_switched_off() -> bool {
+/// Requests huge pages for `len` bytes at `start` if they are `wanted`, and touches one to see the result.
+///
+/// # Safety
+/// The caller owns the range, and does not need its contents.
+pub(in crate::runtime) unsafe fn request(start: *mut u8, len: usize, wanted: bool) -> PoolPages {
+    let page = huge_page_bytes();
+    let skipped = start.align_offset(page);
+    if !wanted || len <= skipped + page {
+        return PoolPages::Small(if wanted {
+            SmallBecause::PoolSize
+        } else {
+            SmallBecause::NotWanted
+        });
+    }
+    let (first, len) = (start.wrapping_add(skipped), (len - skipped) / page * page);
     let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-    setting.map_or(true, |text| text.contains("[never]"))
-}
-
-/// True where all of the range but `rest` bytes of it is on huge pages.
-pub(in crate::runtime) fn is_huge_but_for(rest: usize, start: usize, len: usize) -> bool {
-    let Ok(smaps) = fs::read_to_string("/proc/self/smaps") else { return false };
-    huge_bytes(&smaps, start, len) + rest >= len
+    // SAFETY: this is a part of the range, and the advice changes no contents.
+    let advised = unsafe { madvise(first.cast(), len, Advice::LinuxHugepage) };
+    if advised.is_err() || setting.map_or(true, |text| text.contains("[never]")) {
+        return PoolPages::Small(SmallBecause::SwitchedOff);
+    }
+    // SAFETY: the byte is in the range.
+    unsafe { first.write_volatile(0) };
+    let is_huge = || {
+        let smaps = fs::read_to_string("/proc/self/smaps");
+        smaps.is_ok_and(|smaps| huge_bytes(&smaps, first.addr(), page) == page)
+    };
+    if is_huge() {
+        return PoolPages::Huge;
+    }
+    // glommio faults in its whole pool, even if it may not lock it. Pinned pages stay as they are.
+    // SAFETY: the range is the same as above, and this advice changes no contents either.
+    unsafe { libc::madvise(first.cast(), len, MADV_COLLAPSE) };
+    if is_huge() { PoolPages::Collapsed } else { PoolPages::Small(SmallBecause::NoMemory) }
 }
 
 /// The bytes of huge pages in mappings that overlap the range, out of smaps. A mapping may be larger

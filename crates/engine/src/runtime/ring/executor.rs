@@ -12,12 +12,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
 
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::CpuSet;
 
-use super::anticipation::Anticipation;
 use super::epoll::Epoll;
 use super::local::{self, Local};
 use super::memory::Pool;
@@ -29,6 +27,7 @@ use super::timers::Timers;
 use super::turns::DRAIN_PATIENCE;
 use super::uring::Uring;
 use crate::runtime::memory::pages::PoolPages;
+use crate::runtime::polling::Polling;
 
 /// How an executor is made.
 #[derive(Clone, Copy, Debug)]
@@ -44,14 +43,7 @@ pub(in crate::runtime) struct Options {
     pub(in crate::runtime) huge_pages: bool,
     /// Whether the whole pool is resident from the start.
     pub(in crate::runtime) prefault: bool,
-    /// How long the loop looks out for work before it sleeps.
-    pub(in crate::runtime) spin: Option<Duration>,
-    /// Whether a sleep ends just before the operation that is waited for, as far as one can know.
-    pub(in crate::runtime) anticipate: bool,
-    /// Whether other threads wake the loop by ring messages where the kernel has them.
-    pub(in crate::runtime) messages: bool,
-    /// Places for registered files; further files work without.
-    pub(in crate::runtime) files: u32,
+    pub(in crate::runtime) polling: Polling,
     /// Use epoll and I/O threads on these CPUs instead of io_uring.
     pub(in crate::runtime) io_threads: Option<CpuSet>,
 }
@@ -64,10 +56,7 @@ impl Default for Options {
             lockable: usize::MAX,
             huge_pages: true,
             prefault: false,
-            spin: None,
-            anticipate: true,
-            messages: true,
-            files: 1024,
+            polling: Polling { anticipate: true, ..Polling::default() },
             io_threads: None,
         }
     }
@@ -76,7 +65,7 @@ impl Default for Options {
 /// The executor of its thread. Dropping it drops its tasks and ends its I/O.
 pub(in crate::runtime) struct Executor {
     local: Rc<Local>,
-    spin: Option<Duration>,
+    polling: Polling,
     /// Tells whether the pool's memory is registered.
     registered: io::Result<()>,
     /// Local to its thread.
@@ -90,13 +79,10 @@ impl Executor {
             return Err(io::Error::other("this thread already has a ring executor"));
         }
         let event = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let (mut queues, remote) = if let Some(cpus) = options.io_threads {
-            let remote = Arc::new(Remote::new(event, None));
-            (Queues::Epoll(Epoll::new(&remote, cpus)?), remote)
-        } else {
-            let ring = Uring::new(options.entries, options.files, event.as_raw_fd())?;
-            let messages = if options.messages { ring.messages() } else { None };
-            (Queues::Uring(ring), Arc::new(Remote::new(event, messages)))
+        let remote = Arc::new(Remote::new(event));
+        let mut queues = match options.io_threads {
+            Some(cpus) => Queues::Epoll(Epoll::new(&remote, cpus)?),
+            None => Queues::Uring(Uring::new(options.entries, remote.event().as_raw_fd())?),
         };
         let pool = Pool::new(options.pool, options.huge_pages)?;
         if options.prefault {
@@ -112,14 +98,14 @@ impl Executor {
             ops: Ops::default(),
             timers: Rc::new(Timers::default()),
             pool,
-            anticipation: options.anticipate.then(Anticipation::default),
+            idle_with: Cell::new(Some(0)),
             turns: Cell::new(0),
             ran: Cell::new(0),
             turning: RefCell::new(Vec::new()),
             closing: Cell::new(false),
         });
         local::replace(Some(Rc::clone(&local)));
-        Ok(Executor { local, spin: options.spin, registered, _not_send: PhantomData })
+        Ok(Executor { local, polling: options.polling, registered, _not_send: PhantomData })
     }
 
     /// On what pages the pool lies.
@@ -164,7 +150,7 @@ impl Executor {
                 break answer;
             }
             local.run_tasks();
-            local.end_turn(self.spin, None, &|| woken.flag.load(Ordering::Acquire));
+            local.end_turn(self.polling, None, &|| woken.flag.load(Ordering::Acquire));
         };
         local.drain(DRAIN_PATIENCE);
         answer

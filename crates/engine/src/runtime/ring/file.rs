@@ -25,8 +25,6 @@ pub(in crate::runtime) struct File {
 pub(super) struct Opened {
     /// Taken out only to be closed.
     fd: Option<OwnedFd>,
-    /// Its place in the table of registered files, which saves the kernel a reference an operation.
-    place: Option<u32>,
     device: u64,
     local: Rc<Local>,
 }
@@ -35,17 +33,7 @@ impl File {
     /// A file whose I/O goes through `fd`, with the executor of this thread.
     pub(in crate::runtime) fn on_device(fd: OwnedFd, device: u64) -> io::Result<File> {
         let local = local::current().ok_or_else(|| io::Error::other("the shard has ended"))?;
-        let mut place = None;
-        if let Some(ring) = local.queues.borrow_mut().as_mut().and_then(Queues::uring) {
-            place = ring.register_file(fd.as_raw_fd());
-        }
-        Ok(File { opened: Rc::new(Opened { fd: Some(fd), place, device, local }) })
-    }
-
-    /// A file of `local`'s that takes no place among the registered ones: for a few operations.
-    pub(super) fn unregistered(fd: OwnedFd, local: &Rc<Local>) -> File {
-        let local = Rc::clone(local);
-        File { opened: Rc::new(Opened { fd: Some(fd), place: None, device: 0, local }) }
+        Ok(File { opened: Rc::new(Opened { fd: Some(fd), device, local }) })
     }
 
     /// What its operations keep.
@@ -110,21 +98,11 @@ impl File {
         Rc::into_inner(self.opened).map_or(Ok(()), |mut opened| opened.close())
     }
 
-    #[cfg(test)]
-    pub(super) fn is_registered(&self) -> bool {
-        self.opened.place.is_some()
-    }
-
     /// # Safety
     ///
     /// As [`Op::start`].
     async unsafe fn run(&self, action: Action, kept: Kept) -> (io::Result<usize>, Kept) {
-        let request = Request {
-            fd: self.as_fd().as_raw_fd(),
-            device: self.opened.device,
-            fixed_file: self.opened.place,
-            action,
-        };
+        let request = Request { fd: self.as_fd().as_raw_fd(), device: self.opened.device, action };
         let is_large = kept
             .bytes
             .as_deref()
@@ -154,11 +132,6 @@ impl AsFd for File {
 impl Opened {
     fn close(&mut self) -> io::Result<()> {
         let Some(fd) = self.fd.take() else { return Ok(()) };
-        if let (Some(place), Some(Queues::Uring(ring))) =
-            (self.place.take(), &mut *self.local.queues.borrow_mut())
-        {
-            ring.forget_file(place);
-        }
         // SAFETY: the number is ours and open, and nobody knows it any more: no operation is under
         // way on it, as each keeps `self`.
         match unsafe { libc::close(fd.into_raw_fd()) } {

@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Waker;
 
-use super::anticipation::Anticipation;
 use super::memory::Pool;
 use super::ops::Ops;
 use super::queues::Queues;
@@ -31,8 +30,8 @@ pub(super) struct Local {
     pub(super) ops: Ops,
     pub(super) timers: Rc<Timers>,
     pub(super) pool: Rc<Pool>,
-    /// Where sleeps end just before what they wait for.
-    pub(super) anticipation: Option<Anticipation>,
+    /// Operations in flight when the loop was last idle; `None` if one has completed since.
+    pub(super) idle_with: Cell<Option<usize>>,
     pub(super) turns: Cell<u64>,
     /// Tasks run, each time that one was run.
     pub(super) ran: Cell<u64>,

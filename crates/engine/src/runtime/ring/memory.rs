@@ -11,12 +11,12 @@ use std::ptr::{self, NonNull};
 use std::rc::Rc;
 
 use corelog_io::BLOCK;
-use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
 
 use super::buddy::{Buddy, ORDER_MAX};
 use super::uring::Uring;
 use crate::runtime::memory::huge_alloc::huge_page_bytes;
-use crate::runtime::memory::pages::{self, PoolPages, SmallBecause};
+use crate::runtime::memory::pages::{self, PoolPages};
 
 /// The smallest unit of registration. It holds the buffers of ordinary reads and writes.
 const CHUNK_MIN: usize = 2 << 20;
@@ -61,48 +61,17 @@ impl Pool {
         // SAFETY: less than `align`, by which the mapping is longer than `len`.
         let start = unsafe { map.add(map.align_offset(align)) };
         let free = RefCell::new(Buddy::new(blocks));
-        let pages = PoolPages::Small(SmallBecause::NotWanted);
+        // SAFETY: the range is in our mapping, of which nothing is lent yet.
+        let pages = unsafe { pages::request(start, len, huge) };
         let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_MIN).next_power_of_two().ilog2();
         let chunks = RefCell::default();
-        let mut pool = Pool { map, map_len, start, len, free, chunk_shift, chunks, pages };
-        if len > 0 {
-            pool.choose_pages(huge);
-        }
-        Ok(Rc::new(pool))
-    }
-
-    /// Requests huge pages if wanted, and touches the first one to see whether it is granted.
-    fn choose_pages(&mut self, huge: bool) {
-        self.pages = match huge {
-            false => PoolPages::Small(SmallBecause::NotWanted),
-            true if self.len < 2 * huge_page_bytes() => PoolPages::Small(SmallBecause::PoolSize),
-            true => self.advise(),
-        };
-        if self.pages == PoolPages::Huge {
-            // SAFETY: the byte is in our mapping, of which nothing is lent yet.
-            unsafe { self.start.write_volatile(0) };
-            if !pages::is_huge_but_for(0, self.start.addr(), huge_page_bytes()) {
-                self.pages = PoolPages::Small(SmallBecause::NoMemory);
-            }
-        }
+        Ok(Rc::new(Pool { map, map_len, start, len, free, chunk_shift, chunks, pages }))
     }
 
     /// Makes all free memory resident.
     pub(super) fn prefault(self: &Rc<Self>) {
         let mut blocks: Vec<_> = std::iter::from_fn(|| Memory::of_pool(self, BLOCK)).collect();
         blocks.iter_mut().for_each(|block| block.bytes_mut()[0] = 0);
-    }
-
-    /// Asks for huge pages.
-    fn advise(&self) -> PoolPages {
-        if pages::is_switched_off() {
-            return PoolPages::Small(SmallBecause::SwitchedOff);
-        }
-        // SAFETY: the range is of our mapping, and the advice changes no contents.
-        match unsafe { madvise(self.start.cast(), self.len, Advice::LinuxHugepage) } {
-            Ok(()) => PoolPages::Huge,
-            Err(_) => PoolPages::Small(SmallBecause::SwitchedOff),
-        }
     }
 
     /// On what pages it lies.

@@ -7,7 +7,6 @@
 //! | --- | --- |
 //! | `executor`, `turns` | the loop |
 //! | `tasks`, `remote` | tasks on this thread; and those that other threads have woken |
-//! | `anticipation` | when the loop's sleep ends, where an operation is under way |
 //! | `request`, `ops` | an operation; what it keeps until it completes |
 //! | `queues` | the choice between `uring`, and `epoll` with `io_threads` |
 //! | `file`, `buffer` | what tasks work with |
@@ -16,7 +15,6 @@
 //! | `timers` | sleeps |
 //! | `local` | what all of these share on a thread |
 
-mod anticipation;
 mod buddy;
 mod buffer;
 mod epoll;

@@ -20,7 +20,7 @@ pub(in crate::runtime) fn readable(
 ) -> io::Result<impl Future<Output = ()> + 'static> {
     let ended = || io::Error::other("the shard has ended");
     let local = local::current().ok_or_else(ended)?;
-    let file = File::unregistered(fd.try_clone_to_owned()?, &local);
+    let file = File::on_device(fd.try_clone_to_owned()?, 0)?;
     let number = file.as_fd().as_raw_fd();
     let kept = Kept { buffer: None, bytes: None, file: Rc::clone(file.opened()) };
     // SAFETY: this is the descriptor that is kept.

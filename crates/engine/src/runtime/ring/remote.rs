@@ -12,7 +12,6 @@ use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, AtomicPtr, Ordering, fence};
 
 use super::tasks::Ready;
-use super::uring::send_message;
 
 /// Shared by an executor and the wakers of all its tasks.
 pub(super) struct Remote {
@@ -21,10 +20,7 @@ pub(super) struct Remote {
     head: AtomicPtr<()>,
     /// True while the loop waits in the kernel, and nobody has undertaken to wake it.
     sleeping: AtomicBool,
-    /// The loop's ring, where the kernel sends messages to it (Linux 6.13) without a ring of the
-    /// sender's. Open as long as any waker, as its number must not become another file's.
-    ring: Option<OwnedFd>,
-    /// What the loop waits for besides: for kernels without messages, and one that refuses one.
+    /// The eventfd that wakes the loop.
     event: OwnedFd,
 }
 
@@ -33,9 +29,8 @@ pub(super) struct Remote {
 pub(super) struct Link(AtomicPtr<()>);
 
 impl Remote {
-    /// Of the loop that waits for `event`, and for messages to `ring`.
-    pub(super) fn new(event: OwnedFd, ring: Option<OwnedFd>) -> Remote {
-        Remote { head: AtomicPtr::default(), sleeping: AtomicBool::new(false), ring, event }
+    pub(super) fn new(event: OwnedFd) -> Remote {
+        Remote { head: AtomicPtr::default(), sleeping: AtomicBool::new(false), event }
     }
 
     pub(super) fn event(&self) -> BorrowedFd<'_> {
@@ -60,19 +55,14 @@ impl Remote {
         self.wake();
     }
 
-    /// Wakes the loop where it sleeps. What it is to see was stored before.
+    /// Wakes the loop if it sleeps. The caller has already stored what the loop is to see.
     pub(super) fn wake(&self) {
         fence(Ordering::SeqCst);
         let sleeps = self.sleeping.load(Ordering::Relaxed);
-        if sleeps && self.sleeping.swap(false, Ordering::Relaxed) && !self.send() {
+        if sleeps && self.sleeping.swap(false, Ordering::Relaxed) {
             // It fails only where the count is full, and then the loop is being woken already.
             let _ = rustix::io::write(&self.event, &1_u64.to_le_bytes());
         }
-    }
-
-    /// Wakes the loop by a ring message; false where there is no ring for that, or it did not go.
-    fn send(&self) -> bool {
-        self.ring.as_ref().is_some_and(|ring| send_message(ring.as_fd()).is_ok())
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -12,8 +12,6 @@ pub(in crate::runtime) struct Request {
     pub(super) fd: RawFd,
     /// Selects the I/O threads on epoll.
     pub(super) device: u64,
-    /// The file's index in the ring's table, if it is registered.
-    pub(super) fixed_file: Option<u32>,
     pub(super) action: Action,
 }
 
@@ -56,21 +54,13 @@ impl Request {
             at,
             fixed: None,
         };
-        Request {
-            fd: fd.as_raw_fd(),
-            device: 0,
-            fixed_file: None,
-            action: Action::Write(transfer, is_synced),
-        }
+        Request { fd: fd.as_raw_fd(), device: 0, action: Action::Write(transfer, is_synced) }
     }
 
     #[inline]
     pub(super) fn entry(&self) -> squeue::Entry {
-        let (fd, flags) = match self.fixed_file {
-            Some(index) => (Fd(index.cast_signed()), squeue::Flags::FIXED_FILE),
-            None => (Fd(self.fd), squeue::Flags::empty()),
-        };
-        let entry = match self.action {
+        let fd = Fd(self.fd);
+        match self.action {
             Action::Read(Transfer { memory, len, at, fixed }) => match fixed {
                 Some(index) => opcode::ReadFixed::new(fd, memory, len, index).offset(at).build(),
                 None => opcode::Read::new(fd, memory, len).offset(at).build(),
@@ -86,8 +76,7 @@ impl Request {
                 }
             }
             Action::Fdatasync => opcode::Fsync::new(fd).flags(FsyncFlags::DATASYNC).build(),
-        };
-        entry.flags(flags)
+        }
     }
 
     /// Blocks until the operation completes, and returns what [`Ended::result`] describes.

@@ -1,29 +1,29 @@
-//! The turns of the loop, and its end.
+//! The event loop and its shutdown.
 //!
-//! A turn is: take what other threads have woken, wake who has slept long enough, run tasks for a
-//! while, hand over what they asked for, note what has ended. Where nothing is left to run, handing
-//! over and waiting are one call, so that a lone write costs one. Neither the queue of tasks nor
-//! that of the kernel can keep the other waiting for longer than [`TURN`] and one task.
+//! A turn collects wake-ups and due timers, runs tasks, submits their I/O and reaps completions. An idle
+//! loop submits and waits in one system call. Neither tasks nor I/O can delay the other for longer than
+//! [`TURN`] and one task.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::mem;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use super::anticipation::{LINGER, Step};
 use super::local::{self, Local};
 use super::queues::Queues;
 use super::request::{Ended, Wait};
 use super::tasks::{Ready, guarded};
+use crate::runtime::polling::{Polling, SCHEDULER};
 
-/// Tasks of a turn, at most.
+/// The most tasks that run in one turn.
 const TASKS: usize = 32;
 
-/// How long tasks of a turn run: no other begins behind that.
+/// No further task starts after a turn has lasted this long.
 const TURN: Duration = Duration::from_micros(50);
 
-/// Completions that are noted at a time.
+/// Completions that are reaped at a time.
 const RUN: usize = 64;
 
 /// How long operations that nobody waits for may take when a run ends, and again before they are
@@ -34,7 +34,7 @@ pub(super) const DRAIN_PATIENCE: Duration = Duration::from_secs(1);
 const CANCEL_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Local {
-    /// Takes what others have woken, and wakes who has slept long enough.
+    /// Collects the tasks that other threads have woken, and fires due timers.
     pub(super) fn begin_turn(&self) {
         self.take_woken();
         if self.timers.next().is_some() {
@@ -49,8 +49,7 @@ impl Local {
         self.remote.take(|ready| self.visitors.borrow_mut().push_back(ready));
     }
 
-    /// The task that runs next. One that another thread has woken and one of this thread run by
-    /// turns, however many of either there are: what waits for it waits for the way there and back.
+    /// The next task. Tasks that other threads have woken alternate with local ones, because their callers wait.
     fn next_task(&self) -> Option<Ready> {
         let (mut first, mut second) = (&self.visitors, &self.queue);
         if self.ran.get() % 2 == 1 {
@@ -65,8 +64,7 @@ impl Local {
         self.visitors.borrow().len() + self.queue.borrow().len()
     }
 
-    /// Runs tasks until none is left, or it is time to turn to the kernel. Whom other threads have
-    /// woken need not wait for that.
+    /// Runs tasks until none is left or the turn is over. Wake-ups from other threads join at once.
     pub(super) fn run_tasks(&self) {
         let mut until = None;
         for _ in 0..TASKS {
@@ -81,11 +79,10 @@ impl Local {
         }
     }
 
-    /// Hands over what was asked for and notes what has ended. Where there is nothing to run, waits
-    /// for something, up to `until`, after having looked out for it for `spin`.
+    /// Submits I/O and reaps completions. If nothing is ready to run, it waits, at most until `until`.
     pub(super) fn end_turn(
         &self,
-        spin: Option<Duration>,
+        polling: Polling,
         until: Option<Instant>,
         is_woken: &dyn Fn() -> bool,
     ) {
@@ -93,46 +90,15 @@ impl Local {
         let turning = mem::take(&mut *self.turning.borrow_mut());
         if !turning.is_empty() || !is_idle() {
             self.enter(Wait::No);
-        } else if !spin.is_some_and(|spin| self.look_out(spin, &is_idle)) {
-            self.fall_asleep(until, &is_idle);
+        } else if !self.poll_for_work(polling, &is_idle) {
+            self.remote.fall_asleep();
+            self.enter(if is_idle() { self.wait(until) } else { Wait::No });
+            self.remote.awake();
         }
-        self.note_ended();
+        self.reap();
         self.turns.set(self.turns.get() + 1);
         for waker in turning {
             guarded(|| waker.wake());
-        }
-    }
-
-    /// Sleeps until something comes, or until just before that.
-    fn fall_asleep(&self, until: Option<Instant>, is_idle: &dyn Fn() -> bool) {
-        let mut early = None;
-        if let Some(anticipation) = &self.anticipation {
-            match anticipation.step(self.count(Queues::ending), Instant::now()) {
-                Step::Sleep => {}
-                Step::SleepUntil(at) => early = Some((anticipation, at)),
-                Step::LookFor(time) if self.look_out(time, is_idle) => return,
-                Step::LookFor(_) => anticipation.missed(),
-                Step::Linger => {
-                    // Yields, because the caller may need this very CPU to send its request.
-                    let began = Instant::now();
-                    let found = self.look_out(LINGER, &|| {
-                        std::thread::yield_now();
-                        is_idle()
-                    });
-                    anticipation.lingered(found && began.elapsed() < 2 * LINGER);
-                    if found {
-                        return;
-                    }
-                }
-            }
-        }
-        self.remote.fall_asleep();
-        let until = until.into_iter().chain(early.map(|(_, at)| at)).min();
-        let wait = if is_idle() { self.wait(until) } else { Wait::No };
-        self.enter(wait);
-        self.remote.awake();
-        if let Some((anticipation, at)) = early {
-            anticipation.slept(at, Instant::now());
         }
     }
 
@@ -142,25 +108,25 @@ impl Local {
         next.map_or(Wait::Ever, |at| Wait::AtMost(at.saturating_duration_since(Instant::now())))
     }
 
-    /// Looks out for work for `spin`; true where there is some.
-    fn look_out(&self, spin: Duration, is_idle: &dyn Fn() -> bool) -> bool {
-        self.enter(Wait::No);
-        let (start, next) = (Instant::now(), self.timers.next());
-        loop {
-            if self.has_news() {
-                // What the kernel has put off is done in a call.
+    /// Polls as long as the policy allows. True if work has arrived.
+    fn poll_for_work(&self, polling: Polling, is_idle: &dyn Fn() -> bool) -> bool {
+        let in_flight = self.count(Queues::ending);
+        let has_changed = self.idle_with.replace(Some(in_flight)) != Some(in_flight);
+        let expected = polling.expected(in_flight, has_changed);
+        let (timer, is_submitted) = (self.timers.next(), Cell::new(false));
+        let has_work = || {
+            // Not before polling has begun: a loop that sleeps submits in the same call.
+            if !is_submitted.replace(true) {
                 self.enter(Wait::No);
-                return true;
             }
-            let now = Instant::now();
-            if !is_idle() || next.is_some_and(|next| next <= now) {
-                return true;
-            }
-            if now.saturating_duration_since(start) >= spin {
-                return false;
-            }
-            std::hint::spin_loop();
+            self.has_news() || !is_idle() || timer.is_some_and(|at| at <= Instant::now())
+        };
+        let found = expected.is_some_and(|expected| SCHEDULER.poll(expected, has_work));
+        if found {
+            // The kernel posts deferred completions only during a call.
+            self.enter(Wait::No);
         }
+        found
     }
 
     fn has_news(&self) -> bool {
@@ -177,9 +143,9 @@ impl Local {
         }
     }
 
-    /// Wakes who waits for operations that have ended.
-    fn note_ended(&self) {
-        let before = self.anticipation.as_ref().map(|it| (it, self.count(Queues::ending)));
+    /// Wakes the tasks whose operations have completed.
+    fn reap(&self) {
+        let before = self.count(Queues::ending);
         let mut run = [Ended { key: 0, result: 0 }; RUN];
         loop {
             let count = match &mut *self.queues.borrow_mut() {
@@ -191,10 +157,8 @@ impl Local {
                 break;
             }
         }
-        if let Some((anticipation, before)) = before
-            && self.count(Queues::ending) < before
-        {
-            anticipation.ended(Instant::now());
+        if self.count(Queues::ending) < before {
+            self.idle_with.set(None);
         }
     }
 
@@ -214,16 +178,15 @@ impl Local {
             ready = ready.saturating_sub(self.ran.get() - before);
             let is_over =
                 (ready == 0 && self.count(Queues::ending) == 0) || Instant::now() >= until;
-            // The last turn is for who waits for one.
-            self.end_turn(None, Some(until), &|| is_over);
+            // Some tasks wait for the end of a turn, so there is always a last one.
+            self.end_turn(Polling::default(), Some(until), &|| is_over);
             if is_over {
                 return;
             }
         }
     }
 
-    /// Drops every task. False where one is not there to be dropped: another thread, which has
-    /// woken it, stands still before it has handed it over.
+    /// Drops every task. False if one is missing, because a thread stalled while it was waking it.
     pub(super) fn drop_tasks(&self) -> bool {
         let until = Instant::now() + DRAIN_PATIENCE;
         loop {
@@ -262,7 +225,7 @@ impl Local {
                 self.remote.fall_asleep();
                 self.enter(Wait::AtMost((until - now).min(Duration::from_millis(100))));
                 self.remote.awake();
-                self.note_ended();
+                self.reap();
             }
             true
         };
@@ -270,8 +233,7 @@ impl Local {
     }
 }
 
-/// Lets the tasks run that are ready now, and goes on behind them; by turns with those that were
-/// woken by or for other threads.
+/// Lets the tasks that are ready run first.
 pub(in crate::runtime) fn yield_now() -> impl Future<Output = ()> + 'static {
     let mut yielded = false;
     std::future::poll_fn(move |cx| {
@@ -283,8 +245,7 @@ pub(in crate::runtime) fn yield_now() -> impl Future<Output = ()> + 'static {
     })
 }
 
-/// Ends when the thread has turned to its I/O: what was asked for before is with the kernel, what
-/// has ended is known. The turn follows the task that waits.
+/// Ends the turn, and completes once earlier I/O is submitted and completions are reaped.
 pub(in crate::runtime) fn turn_to_io() -> impl Future<Output = ()> + 'static {
     Turn { seen: None }
 }
@@ -307,8 +268,7 @@ impl Future for Turn {
     }
 }
 
-/// Turns of this thread's executor so far: with each, what was asked for is with the kernel, and
-/// who was to be woken by then was.
+/// The number of turns that this thread's executor has completed.
 ///
 /// # Panics
 ///

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::os::fd::RawFd;
 use std::ptr;
 
 use io_uring::types::{CancelBuilder, Fd, SubmitArgs, Timespec};
@@ -17,8 +17,7 @@ const WAITS: u64 = 1 << 62;
 /// Completions that are of no operation carry these numbers; operations count from 0.
 const OF_EVENT: u64 = u64::MAX;
 const OF_CANCEL: u64 = u64::MAX - 1;
-const OF_MESSAGE: u64 = u64::MAX - 2;
-const OF_CANCEL_ONE: u64 = u64::MAX - 3;
+const OF_CANCEL_ONE: u64 = u64::MAX - 2;
 
 /// Room that is kept in the completion queue for entries that are of no operation.
 const SPARE: usize = 8;
@@ -39,30 +38,19 @@ pub(super) struct Uring {
     event: RawFd,
     /// Whether the kernel watches it.
     watching: bool,
-    /// Free places of the table of registered files.
-    places: Vec<u32>,
     /// Calls of io_uring_enter.
     enters: u64,
 }
 
 impl Uring {
-    /// A ring with `entries` entries that watches `event`, and `files` places for files where the
-    /// kernel gives them.
-    pub(super) fn new(entries: u32, files: u32, event: RawFd) -> io::Result<Uring> {
+    /// A ring with `entries` entries that watches `event`.
+    pub(super) fn new(entries: u32, event: RawFd) -> io::Result<Uring> {
         let ring = build(entries)?;
         if !ring.params().is_feature_ext_arg() || !ring.params().is_feature_nodrop() {
             let text = "the kernel's io_uring is too old for the ring runtime: Linux 5.11 or newer \
                         is needed";
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
-        // Without a table every operation names its descriptor: slower, not wrong.
-        let places = match files {
-            0 => Vec::new(),
-            files => match ring.submitter().register_files_sparse(files) {
-                Ok(()) => (0..files).rev().collect(),
-                Err(_) => Vec::new(),
-            },
-        };
         let in_flight_max = (ring.params().cq_entries() as usize).saturating_sub(SPARE).max(1);
         Ok(Uring {
             ring,
@@ -72,18 +60,8 @@ impl Uring {
             in_flight_max,
             event,
             watching: false,
-            places,
             enters: 0,
         })
-    }
-
-    /// A second descriptor of the ring, to send messages to, where the kernel can do that.
-    pub(super) fn messages(&self) -> Option<OwnedFd> {
-        // SAFETY: the number is of the ring, which is open.
-        let ring = unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) };
-        let ring = ring.try_clone_to_owned().ok()?;
-        // The first one is to us.
-        send_message(ring.as_fd()).is_ok().then_some(ring)
     }
 
     /// Creates the table of registered buffers, with `count` empty entries.
@@ -100,27 +78,7 @@ impl Uring {
         unsafe { self.ring.submitter().register_buffers_update(index.into(), &[chunk], None) }
     }
 
-    /// A place in the table of registered files for `fd`, where there is one.
-    pub(super) fn register_file(&mut self, fd: RawFd) -> Option<u32> {
-        let place = self.places.pop()?;
-        match self.ring.submitter().register_files_update(place, &[fd]) {
-            Ok(_) => Some(place),
-            Err(_) => {
-                self.places.push(place);
-                None
-            }
-        }
-    }
-
-    /// Gives back a place. The kernel lets go of the file when no operation on it is under way.
-    pub(super) fn forget_file(&mut self, place: u32) {
-        // A place that cannot be emptied is not used again.
-        if self.ring.submitter().register_files_update(place, &[-1]).is_ok() {
-            self.places.push(place);
-        }
-    }
-
-    /// Uring the operation with the number `key`.
+    /// Queues the operation with the number `key`.
     ///
     /// # Safety
     ///
@@ -268,7 +226,7 @@ impl Uring {
             let Some(completion) = completions.next() else { break };
             match completion.user_data() {
                 OF_EVENT => self.watching = cqueue::more(completion.flags()),
-                OF_CANCEL | OF_MESSAGE => {}
+                OF_CANCEL => {}
                 OF_CANCEL_ONE => {
                     self.in_flight -= 1;
                     self.waits -= 1;
@@ -308,9 +266,7 @@ impl Uring {
 
 impl Drop for Uring {
     fn drop(&mut self) {
-        // The ring may stay open a while, by those that could still send messages to it; files and
-        // memory do not stay with it. An error means that there were none.
-        let _ = self.ring.submitter().unregister_files();
+        // The kernel closes a ring in the background, which would keep its memory locked. An error means that it has none.
         let _ = self.ring.submitter().unregister_buffers();
     }
 }
@@ -318,20 +274,6 @@ impl Drop for Uring {
 /// Whether the number is of a wait, or of a request to end one.
 fn is_wait(number: u64) -> bool {
     number & WAITS != 0
-}
-
-/// Sends a message to a ring, by a call of this thread's: it ends the wait of the thread that has
-/// it.
-pub(super) fn send_message(ring: BorrowedFd<'_>) -> io::Result<()> {
-    /// Since Linux 6.13; the io-uring crate does not have it yet.
-    const REGISTER_SEND_MSG_RING: libc::c_uint = 31;
-    let message = opcode::MsgRingData::new(Fd(ring.as_raw_fd()), 0, OF_MESSAGE, None).build();
-    let (call, no_ring, count) = (libc::SYS_io_uring_register, -1, 1);
-    // SAFETY: the kernel copies one entry, which names no memory, and a descriptor that is open.
-    let sent = unsafe {
-        libc::syscall(call, no_ring, REGISTER_SEND_MSG_RING, ptr::from_ref(&message), count)
-    };
-    if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
 /// A ring by one thread for itself, whose completions are made when the thread asks for them: it is

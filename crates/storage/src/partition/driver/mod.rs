@@ -35,8 +35,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(1);
 /// Stamps that lead the wall clock by more than this are reported.
 const AHEAD_WARNING_US: u64 = 10_000_000;
 
-/// Zeros are written ahead of the tail in pieces of this size.
-const ZERO_BYTES: usize = 256 << 10;
+/// Zeros are written ahead of the tail in pieces of at most this size.
+const ZERO_BYTES: usize = 1 << 20;
 
 impl<P: Platform, A: Answer> Writer for Inner<P, A> {
     fn state(&self) -> &WriterState {
@@ -246,7 +246,12 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                     inner.drive(Appender::regrouped);
                 });
             }
-            Action::FlushTimer => self.after(self.config.flush_after, Appender::flush_due),
+            Action::FlushTimer { is_awaited: true } => {
+                self.after(self.config.flush_after, Appender::flush_due)
+            }
+            Action::FlushTimer { .. } => {
+                self.after(self.shared.write_delay(self.config.flush_after), Appender::flush_due)
+            }
             Action::Retry => {
                 self.view.tally.add(|c| &c.stalls, 1);
                 self.after(RETRY_AFTER, Appender::retry);
@@ -268,7 +273,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let ticket = self.shared.start_write(&self.writer, request);
         let watch = Watch::new(Rc::clone(self), |_| {});
         file.write_then(self.shared.platform().spawn(), bytes, at, move |outcome| {
-            watch.inner.wrote(id, outcome);
+            watch.inner.wrote(id, request.bytes, outcome);
             // Those who wait for room come first: they have been ready for longer.
             ticket.completed();
             watch.inner.pump();
@@ -276,10 +281,13 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         });
     }
 
-    fn wrote(self: &Rc<Self>, id: u64, outcome: Result<(), IoError>) {
+    fn wrote(self: &Rc<Self>, id: u64, bytes: usize, outcome: Result<(), IoError>) {
         match outcome {
             Ok(()) => {
                 let moved = self.appender.borrow_mut().wrote(id);
+                if !self.config.enforce_fsync && self.shared.count_unsynced(bytes) {
+                    self.appender.borrow_mut().request_sync();
+                }
                 self.cache_written();
                 self.give_up_unwritten();
                 if moved && self.config.enforce_fsync {
@@ -317,7 +325,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.view.tally.add(|c| &c.syncs, 1);
         let synced = match canary::is(Canary::SkippedSync) {
             true => Ok(()),
-            false => file.sync().await,
+            false => self.shared.sync_segment(&file).await,
         };
         self.appender.borrow_mut().synced(synced.is_ok().then_some(mark));
         match synced {
@@ -362,7 +370,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         let mut at = if self.appender.borrow().wants_zeros() { from } else { to };
         while at < to {
-            let len = (to - at).min(ZERO_BYTES as u64) as usize;
+            let len = (to - at).min(ZERO_BYTES.min(self.shared.request_bytes()) as u64) as usize;
             // Without a buffer the blocks stay unwritten: slower, not wrong.
             let Some(mut buf) = self.shared.alloc(len) else { break };
             buf.as_mut().fill(0);

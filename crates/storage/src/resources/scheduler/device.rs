@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 
 use super::estimate::{Estimate, Estimator, Sample};
+use super::flushes::Flushes;
 
 /// The period of the check for hung requests is the highest recent latency, within these bounds.
 pub(super) const PERIOD_US: [u64; 2] = [50_000, 1_000_000];
@@ -60,6 +61,7 @@ pub(super) struct Device {
     pub(super) generation: u64,
     /// The latest virtual time of any shard.
     pub(super) virtual_time: u64,
+    pub(super) flushes: Flushes,
     estimator: Estimator,
     members: Vec<Member>,
     /// At most one per member, in the order in which they are granted.

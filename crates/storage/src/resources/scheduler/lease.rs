@@ -9,6 +9,7 @@ use std::task::Waker;
 use super::class::IoClass;
 use super::device::{Bid, Completed, Device, lock};
 use super::estimate::{Capacity, Estimate};
+use super::flushes::Flushes;
 use super::request::{Request, Transfer};
 
 /// A lease and its copy of the estimate expire after this long.
@@ -80,6 +81,10 @@ impl Lease {
 
     pub(super) fn capacity(&self) -> Capacity {
         self.estimate.capacity(self.write_us)
+    }
+
+    pub(super) fn flushes<T>(&self, with: impl FnOnce(&mut Flushes) -> T) -> T {
+        with(&mut lock(&self.device).flushes)
     }
 
     pub(super) fn load(&self, of: fn(&Load) -> usize) -> usize {

@@ -9,13 +9,16 @@
 //! | `lease` | one shard's part of it |
 //! | `queue` | picks a shard's next request |
 //! | `writer` | a partition's segment writes, and backpressure on buffered appends |
+//! | `pacing`, `flushes` | when buffered data is written, and when it is synced |
 //! | `file` | a file whose reads and writes are scheduled |
 
 mod class;
 mod device;
 mod estimate;
 mod file;
+mod flushes;
 mod lease;
+mod pacing;
 mod queue;
 mod request;
 mod writer;
@@ -37,6 +40,7 @@ pub(crate) use request::{Request, Transfer};
 pub(crate) use writer::{Writer, WriterState};
 
 use self::lease::{Lease, Started};
+use self::pacing::Pacing;
 use self::queue::Queue;
 use self::writer::{Buffered, Turn};
 use super::Shared;
@@ -52,6 +56,7 @@ pub(super) struct Scheduler<P: Platform> {
     /// Partitions whose next append waits until less is buffered.
     held: RefCell<VecDeque<Weak<dyn Writer>>>,
     is_served: Cell<bool>,
+    pacing: Pacing,
     /// The thread's turn in which a segment write, and a read, last started.
     wrote_in: Cell<Option<u64>>,
     read_in: Cell<Option<u64>>,
@@ -78,6 +83,7 @@ impl<P: Platform> Scheduler<P> {
             buffered: Rc::default(),
             held: RefCell::default(),
             is_served: Cell::new(false),
+            pacing: Pacing::default(),
             wrote_in: Cell::new(None),
             read_in: Cell::new(None),
         })

@@ -464,3 +464,19 @@ fn a_long_poll_over_windows_that_others_have_checked_lets_other_tasks_run() {
         assert_eq!(waits, 7, "one yield after each 512 batches");
     });
 }
+
+#[test]
+fn verifying_ahead_of_a_slow_reader_lets_no_damage_pass() {
+    let sim = Sim::new(1);
+    let model = log_of_6_mb(&sim);
+    sim.disk().flip_bit(log_file(0), 50 * (BATCH as u64 + 304) + 9_000, 1).unwrap();
+    sim.run(async {
+        let (log, _) = open_with(&sim, limits(1 << 20)).await;
+        for from in (0..48).step_by(4) {
+            read(&log, &model, from, from + 4).await.unwrap();
+            sim.clock().sleep(Duration::from_millis(10)).await;
+        }
+        let failed = read(&log, &model, 48, BATCHES).await;
+        assert!(matches!(failed, Err((50, PollError::Corrupt { .. }))), "{failed:?}");
+    });
+}

@@ -90,11 +90,34 @@ fn scattered_single_appends_keep_their_rate_and_a_short_queue() {
         let sends: Vec<_> = server.shards.iter().map(produce).collect();
         let sent = || sends.iter().map(|latencies| latencies.take().len()).sum::<usize>();
         server.shards[0].run(1_000);
+        let (writes, _) = server.shards[0].run(1_000);
+        assert!(writes <= 1_000, "{shards} shards: {writes} writes per second");
         sent();
         let (median, _) = server.measure(1_000);
         // The write and the sync each wait for the device once.
         let sent = sent();
         assert!(median <= 2 * 8 && sent >= 3_900, "{shards} shards: {median} ms, {sent} sends");
+    }
+}
+
+#[test]
+fn only_the_first_flush_of_a_sustained_load_stalls_appends() {
+    let server = Server::new(2, 4);
+    let (disk, first) = (server.sim.disk(), &server.shards[0]);
+    disk.set_throughput(100_000, 2_000_000_000);
+    disk.set_flush_rate(300_000_000);
+    disk.block_during_flushes();
+    let produce = |shard: &Shard| shard.produce(0..2, 100_000, Ack::Written, 10_000);
+    let latencies: Vec<_> = server.shards.iter().map(produce).collect();
+    first.run(3_000);
+    assert_eq!(first.shared.counts().syncs, 0, "a burst is not synced");
+    first.run(5_000);
+    // This finds whatever is left in the device's cache.
+    append(&first.logs[2], &batch(1, &[1]), Ack::Durable);
+    first.run(700);
+    for latencies in latencies {
+        let stalls: Vec<_> = latencies.take().into_iter().filter(|millis| *millis > 30).collect();
+        assert!(stalls.len() > 3 && stalls[1..].iter().all(|millis| *millis <= 100), "{stalls:?}");
     }
 }
 

@@ -12,6 +12,7 @@ use corelog_io::BLOCK;
 use tempfile::TempDir;
 
 use super::{in_time, poll_once, reached, registered, run, spawned, tiny, until_reader_is_closed};
+use crate::runtime::Polling;
 use crate::runtime::ring::{Buffer, Executor, File, Options, spawn, turn_to_io};
 
 pub(super) fn dir() -> TempDir {
@@ -64,9 +65,9 @@ pub(super) async fn round_trip(file: &File) {
 }
 
 #[test]
-fn bytes_come_back_from_registered_and_other_memory_and_files() {
-    for (pool, files) in [(0, 0), (32 * BLOCK, 0), (0, 8), (64 * BLOCK, 8)] {
-        let executor = registered(Options { pool, files, ..Options::default() });
+fn bytes_come_back_from_registered_and_other_memory() {
+    for pool in [0, 32 * BLOCK, 64 * BLOCK] {
+        let executor = registered(Options { pool, ..Options::default() });
         let dir = dir();
         executor.run(async {
             let file = File::adopt(open(&dir.path().join("a"))).expect("adopted");
@@ -139,8 +140,7 @@ fn pipe() -> Pipe {
 
 #[test]
 fn a_dropped_read_keeps_its_buffer_until_the_kernel_is_done() {
-    let executor =
-        registered(Options { entries: 2, pool: 16 * BLOCK, files: 1, ..Options::default() });
+    let executor = registered(Options { entries: 2, pool: 16 * BLOCK, ..Options::default() });
     executor.run(in_time(async {
         let Pipe { reader, mut writer } = pipe();
         let reader = Rc::new(reader);
@@ -262,25 +262,6 @@ fn the_pool_is_registered_in_chunks_up_to_its_share_of_locked_memory() {
 }
 
 #[test]
-fn places_of_registered_files_go_round() {
-    let dir = dir();
-    let executor = tiny(0);
-    executor.run(async {
-        for round in 0..10 {
-            // One has the only place, the other works without.
-            let one = File::adopt(open(&dir.path().join("a"))).expect("adopted");
-            let two = File::adopt(open(&dir.path().join("b"))).expect("adopted");
-            assert_eq!((one.is_registered(), two.is_registered()), (true, false));
-            let (ones, twos) = (filled(BLOCK, round), filled(BLOCK, round + 100));
-            assert_eq!(one.write_at(&ones, 0, 0).await.expect("it writes"), BLOCK);
-            assert_eq!(two.write_at(&twos, 0, 0).await.expect("it writes"), BLOCK);
-            assert_eq!(read(&one, 0, BLOCK).await, [round; BLOCK]);
-            assert_eq!(read(&two, 0, BLOCK).await, [round + 100; BLOCK]);
-        }
-    });
-}
-
-#[test]
 fn files_and_buffers_outlive_their_executor() {
     let dir = dir();
     let executor = tiny(1 << 20);
@@ -298,10 +279,11 @@ fn files_and_buffers_outlive_their_executor() {
 }
 
 #[test]
-fn a_lone_write_is_one_call_and_two_more_where_its_end_is_anticipated() {
+fn a_lone_write_is_one_call_and_one_more_with_polling() {
     let dir = dir();
-    for (anticipate, most) in [(false, 110), (true, 310)] {
-        let options = Options { anticipate, ..Options::default() };
+    for (anticipate, most) in [(false, 110), (true, 210)] {
+        let options =
+            Options { polling: Polling { anticipate, ..Polling::default() }, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let path = dir.path().join("a");
         let file = executor.run(async { File::adopt(open(&path)).expect("adopted") });

@@ -23,9 +23,9 @@ fn executor() -> Executor {
     Executor::new(Options::default()).expect("the tests need io_uring")
 }
 
-/// An executor with a ring of the smallest size, a pool of `pool` bytes and one place for a file.
+/// An executor with a ring of the smallest size and a pool of `pool` bytes.
 fn tiny(pool: usize) -> Executor {
-    let options = Options { entries: 2, pool, files: 1, ..Options::default() };
+    let options = Options { entries: 2, pool, ..Options::default() };
     Executor::new(options).expect("the tests need io_uring")
 }
 

@@ -24,7 +24,7 @@ fn is_alone(mut writer: &fs::File) -> bool {
 #[test]
 fn a_wake_from_elsewhere_arrives_when_the_first_turn_fills_the_ring() {
     // 2 entries, and no other way to be woken than the event.
-    let options = Options { entries: 2, messages: false, ..Options::default() };
+    let options = Options { entries: 2, ..Options::default() };
     let executor = Executor::new(options).expect("a ring");
     executor.run(in_time(async {
         let (reader, _writer) = pipe();

@@ -8,6 +8,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use super::{executor, poll_once, reached, run, spawned, woken_while_parked};
+use crate::runtime::Polling;
 use crate::runtime::ring::{Executor, Options, local, sleep, spawn, yield_now};
 
 /// `runtime::tests::timers` checks the order of longer ones, on every runtime.
@@ -64,9 +65,9 @@ fn a_sleeper_is_dropped_with_its_executor_and_a_sleep_outlives_it() {
 
 #[test]
 fn sleeps_end_in_time_beside_busy_tasks_and_while_the_loop_spins() {
-    let spins = Some(Duration::from_millis(50));
-    for spin in [None, spins] {
-        let executor = Executor::new(Options { spin, ..Options::default() }).expect("a ring");
+    for spin in [Duration::ZERO, Duration::from_millis(50)] {
+        let polling = Polling { spin, anticipate: true };
+        let executor = Executor::new(Options { polling, ..Options::default() }).expect("a ring");
         executor.run(async {
             let ended = Rc::new(Cell::new(0));
             let theirs = Rc::clone(&ended);

@@ -14,6 +14,7 @@ use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
 use super::{executor, reached, run};
+use crate::runtime::Polling;
 use crate::runtime::ring::{Executor, Options, spawn, yield_now};
 use crate::runtime::tests::two_cores;
 
@@ -46,18 +47,19 @@ impl Signal {
 
 /// Raises one and waits for the other, `rounds` times, in a thread of its own with an executor of
 /// its own; every `pause` rounds it dawdles for a random time before it answers. It plays in a
-/// task, or in the main future, is woken by messages, or events, and beside it may write all the
+/// task, or in the main future, and beside it may write all the
 /// time, so that the loop sleeps until something is about to end, and looks out for it.
 fn player(
     rounds: u64,
     pause: u64,
     spin: Option<Duration>,
     (mine, theirs): (Arc<Signal>, Arc<Signal>),
-    how: (bool, bool, bool),
+    how: (bool, bool),
 ) -> thread::JoinHandle<()> {
     thread::spawn(move || {
-        let (in_task, messages, writes) = how;
-        let options = Options { spin, messages, ..Options::default() };
+        let (in_task, writes) = how;
+        let polling = Polling { spin: spin.unwrap_or_default(), anticipate: true };
+        let options = Options { polling, ..Options::default() };
         let executor = Executor::new(options).expect("a ring");
         let play = async move {
             let mut rng = fastrand::Rng::with_seed(rounds ^ pause);
@@ -95,13 +97,12 @@ fn player(
 fn no_wake_is_lost_between_two_executors() {
     let _cores = two_cores();
     let spin = Some(Duration::from_micros(20));
-    // Tasks and main futures, ring messages and events, beside writes or not, looking out or not.
+    // Tasks and main futures, beside writes or not, looking out or not.
     let cases = [
-        (5_000, None, (true, true, false)),
-        (5_000, None, (true, false, false)),
-        (5_000, None, (false, true, false)),
-        (5_000, None, (true, true, true)),
-        (15_000, spin, (true, true, false)),
+        (5_000, None, (true, false)),
+        (5_000, None, (false, false)),
+        (5_000, None, (true, true)),
+        (15_000, spin, (true, false)),
     ];
     for (rounds, spin, how) in cases {
         let rounds = rounds * campaign_size(1, 14);

@@ -1,0 +1,81 @@
+//! Sends that wait for the budgets of a client and a shard. A lost wake-up is a deadlock, which loom reports.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use loom::sync::Notify;
+use loom::thread::spawn;
+
+use crate::Parker;
+use crate::budget::{Budget, Permit};
+use crate::client_budget::ClientBudget;
+
+fn check(model: fn()) {
+    let mut builder = loom::model::Builder::new();
+    builder.preemption_bound = Some(2);
+    builder.check(model);
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let (mut future, parker) = (pin!(future), Arc::new(Parker(Notify::new())));
+    let waker = Waker::from(Arc::clone(&parker));
+    loop {
+        match future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            Poll::Ready(output) => return output,
+            Poll::Pending => parker.0.wait(),
+        }
+    }
+}
+
+#[test]
+fn a_send_gets_the_capacity_that_another_share_releases() {
+    check(|| {
+        let client = Arc::new(ClientBudget::new(2, 10, 2));
+        let (held, other) = (client.take(0, 6).unwrap(), Arc::clone(&client));
+        let thread = spawn(move || {
+            drop(held);
+            drop(other.take(0, 6));
+        });
+        drop(block_on(client.acquire(1, 10)));
+        thread.join().unwrap();
+        assert_eq!(client.in_flight(), (0, 0));
+    });
+}
+
+#[test]
+fn exactly_one_of_two_racing_requests_gets_the_last_capacity() {
+    check(|| {
+        let client = Arc::new(ClientBudget::new(2, 10, 2));
+        let other = Arc::clone(&client);
+        let thread = spawn(move || other.take(0, 6));
+        let (here, there) = (client.take(1, 6), thread.join().unwrap());
+        assert_ne!(here.is_some(), there.is_some());
+    });
+}
+
+#[test]
+fn a_cancelled_send_passes_its_turn_on() {
+    check(|| {
+        let shard = Arc::new(Budget::new(1, 10));
+        let (held, other) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&shard));
+        let threads = [spawn(move || drop(held)), spawn(move || drop(other.waiters.join(1)))];
+        drop(block_on(shard.waiters.join(10).until(|| Permit::in_turn(&shard, &mut None, 10))));
+        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        assert_eq!((shard.in_flight(), shard.waiters.is_empty()), ((0, 0), true));
+    });
+}
+
+#[test]
+fn a_request_that_loses_a_race_leaves_no_send_asleep() {
+    let mut builder = loom::model::Builder::new();
+    builder.preemption_bound = Some(4);
+    builder.check(|| {
+        let shard = Arc::new(Budget::new(1, 10));
+        let other = Arc::clone(&shard);
+        let thread = spawn(move || drop(Permit::take(&other, None, 6)));
+        drop(Permit::take(&shard, None, 6));
+        drop(block_on(shard.waiters.join(6).until(|| Permit::in_turn(&shard, &mut None, 6))));
+        thread.join().unwrap();
+    });
+}

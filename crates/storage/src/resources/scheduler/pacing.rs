@@ -1,0 +1,78 @@
+//! The timing of the writes and syncs that no append waits for.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use corelog_io::{File, IoError, Platform};
+
+use crate::resources::{FileOf, Shared};
+
+/// A shard reports written bytes in amounts of this size, so that it rarely takes the device's lock.
+const REPORT_BYTES: usize = 256 << 10;
+/// The part of a device's IOPS that timed writes may use, once it has run out of them.
+const TIMED_SHARE: f64 = 0.25;
+/// Pacing stretches `flush_after` by at most this factor, and not beyond this time.
+const STRETCH_MAX: u32 = 60;
+const DELAY_MAX: Duration = Duration::from_millis(300);
+
+#[derive(Default)]
+pub(super) struct Pacing {
+    unreported_bytes: Cell<usize>,
+    /// The earliest time for the shard's next timed write.
+    next_write_us: Cell<u64>,
+    /// The time and the shard's appended bytes when the current measurement of `fill_us` began.
+    filling_since: Cell<(u64, u64)>,
+    fill_us: Cell<u64>,
+}
+
+impl Pacing {
+    /// The time in which the shard, which has `appended` so many bytes in all, appends `bytes`.
+    fn time_to_fill(&self, bytes: u64, appended: u64, now_us: u64) -> u64 {
+        let (since_us, before) = self.filling_since.get();
+        let elapsed_us = now_us.saturating_sub(since_us);
+        if appended - before >= bytes {
+            self.filling_since.set((now_us, appended));
+            self.fill_us.set(elapsed_us);
+        }
+        self.fill_us.get().max(elapsed_us)
+    }
+}
+
+impl<P: Platform> Shared<P> {
+    /// The time after which data that has just been buffered is written. It exceeds `flush_after` only
+    /// while such writes would crowd a device whose limit on IOPS has been reached before.
+    pub(crate) fn write_delay(&self, flush_after: Duration) -> Duration {
+        let Some(rate) = self.capacity().requests_per_second else { return flush_after };
+        let (next_us, now_us) = (&self.scheduler.pacing.next_write_us, self.monotonic_us());
+        // A heavy load is delayed less, so that pacing holds back only a part of what may be buffered.
+        let held_max = self.buffer_bytes() as u64 / 2;
+        let fill_us = self.scheduler.pacing.time_to_fill(held_max, self.counts().bytes, now_us);
+        let wait = Duration::from_micros(next_us.get().saturating_sub(now_us).min(fill_us));
+        let wait = wait.min(flush_after.saturating_mul(STRETCH_MAX)).min(DELAY_MAX);
+        next_us.set(now_us + wait.as_micros() as u64 + (1e6 / (TIMED_SHARE * rate)) as u64);
+        wait.max(flush_after)
+    }
+
+    /// Counts a write that has reached the device's cache. True if its file is to be synced.
+    pub(crate) fn count_unsynced(&self, bytes: usize) -> bool {
+        let unreported = &self.scheduler.pacing.unreported_bytes;
+        unreported.update(|sum| sum + bytes);
+        unreported.get() >= REPORT_BYTES && {
+            let (bytes, now_us) = (unreported.take() as u64, self.monotonic_us());
+            self.scheduler.queue.borrow().lease.flushes(|flushes| flushes.wrote(bytes, now_us))
+        }
+    }
+
+    /// Syncs a segment, and learns from the time that it takes.
+    pub(crate) async fn sync_segment(&self, file: &FileOf<P>) -> Result<(), IoError> {
+        let (queue, began_us) = (&self.scheduler.queue, self.monotonic_us());
+        let bytes = queue.borrow().lease.flushes(|flushes| flushes.begin());
+        let synced = file.sync().await;
+        let now_us = self.monotonic_us();
+        queue
+            .borrow()
+            .lease
+            .flushes(|flushes| flushes.end(bytes, now_us.saturating_sub(began_us), now_us));
+        synced
+    }
+}
