@@ -120,6 +120,17 @@ pub(crate) struct PhaseRound {
     pub(crate) ceiling: Option<f64>,
     /// MB/s of the matched baseline, if the phase has one.
     pub(crate) matched: Option<f64>,
+    /// MB/s of the engine and of the raw baseline, each including its final sync.
+    pub(crate) synced: Option<(f64, f64)>,
+}
+
+/// Appends including their final sync, as medians over the rounds.
+#[derive(Debug, serde::Serialize)]
+pub(crate) struct WithSync {
+    pub(crate) mb_per_s: f64,
+    pub(crate) ceiling_mb_per_s: f64,
+    pub(crate) ratio: f64,
+    pub(crate) ratio_interval_95: Option<(f64, f64)>,
 }
 
 /// A phase compared with the matched baseline, as medians over the rounds.
@@ -138,6 +149,18 @@ impl Phase {
         let (rates, ratios): (Vec<_>, Vec<_>) = self.rounds.iter().filter_map(pair).unzip();
         Some(OfMatched {
             mb_per_s: median(&rates)?,
+            ratio: median(&ratios)?,
+            ratio_interval_95: median_interval(&ratios),
+        })
+    }
+
+    pub(crate) fn with_sync(&self) -> Option<WithSync> {
+        let pairs = self.rounds.iter().filter_map(|round| round.synced);
+        let (own, raw, ratios): (Vec<_>, Vec<_>, Vec<_>) =
+            pairs.map(|(own, raw)| (own, raw, own / raw)).collect();
+        Some(WithSync {
+            mb_per_s: median(&own)?,
+            ceiling_mb_per_s: median(&raw)?,
             ratio: median(&ratios)?,
             ratio_interval_95: median_interval(&ratios),
         })
@@ -340,6 +363,7 @@ mod tests {
             engine,
             ceiling,
             matched: None,
+            synced: None,
         };
         let mut phase = Phase {
             name: "durable",

@@ -108,8 +108,17 @@ impl Ceiling {
 
     /// `write_once` with its one sync on the clock: what the device sustains behind its cache.
     pub fn write_durably(&self, bytes: u64, shape: Shape) -> Result<Measured, CeilingError> {
+        Ok(self.write_and_sync(bytes, shape)?.1)
+    }
+
+    /// One write, measured without its final sync and with it.
+    pub(crate) fn write_and_sync(
+        &self,
+        bytes: u64,
+        shape: Shape,
+    ) -> Result<(Measured, Measured), CeilingError> {
         let (written, sync) = sequential::write(self, bytes, shape, Chores::default())?;
-        Ok(Measured { elapsed: written.elapsed + sync, ..written })
+        Ok((written, Measured { elapsed: written.elapsed + sync, ..written }))
     }
 
     /// Writes a second where each ring appends to `files` fresh, allocated files (at least 1) in turn,

@@ -139,13 +139,14 @@ impl Sweep {
         writeln!(
             out,
             "raw {}, O_DIRECT, new preallocated files, one block per request; {}; medians \
-             of {} rounds{}\n",
+             of {} rounds{}",
             if is_fallback() { "I/O" } else { "io_uring" },
             self.granted.map_or_else(|| "nothing measured".to_owned(), describe),
             self.rounds,
             if self.ended == Ended::Interrupted { " (interrupted)" } else { "" },
         )?;
-        writeln!(out, "{:>9} {:>6} {:>14} {:>14}", "block", "depth", "write MB/s", "read MB/s")?;
+        self.granted.map_or(Ok(()), |granted| write_fio_hint(out, granted))?;
+        writeln!(out, "\n{:>9} {:>6} {:>14} {:>14}", "block", "depth", "write MB/s", "read MB/s")?;
         for cell in self.cells.iter().filter(|cell| !cell.read_mb_per_s.is_empty()) {
             writeln!(
                 out,
@@ -242,6 +243,17 @@ impl Sweep {
             "sync_write_method": measured.then(|| method.name()),
         })
     }
+}
+
+/// Says why fio's figures can be lower: some devices take much longer for a request in many small pages.
+pub(crate) fn write_fio_hint(out: &mut dyn Write, granted: Granted) -> io::Result<()> {
+    if granted.pages == super::Pages::Small {
+        return Ok(());
+    }
+    writeln!(
+        out,
+        "to compare with fio, give it --iomem=mmaphuge: its default 4 KiB pages can be several times slower"
+    )
 }
 
 /// What the kernel granted, for people.

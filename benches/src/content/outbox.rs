@@ -23,6 +23,14 @@ impl<'a> Outbox<'a> {
         Outbox { content, sent: vec![VecDeque::new(); content.templates.len()] }
     }
 
+    /// Allocates buffers for `in_flight` batches, so that their page faults are not timed.
+    pub(crate) fn prefault(&mut self, in_flight: usize) {
+        let each = in_flight.div_ceil(self.sent.len());
+        for (sent, template) in self.sent.iter_mut().zip(&self.content.templates) {
+            sent.resize_with(each, || Bytes::copy_from_slice(template.bytes()));
+        }
+    }
+
     /// The batch `id`, ready to append.
     pub fn batch(&mut self, id: BatchId) -> Bytes {
         let template = self.content.template(id);

@@ -178,7 +178,7 @@ fn file_system(machine: &Machine) -> Check {
                 .advise("remount with data=ordered")
         }
         "ext4" | "xfs" => check(name, Standing::Fit, found),
-        "btrfs" | "zfs" | "bcachefs" => poor("copy-on-write allocates on every overwrite")
+        "btrfs" | "zfs" | "bcachefs" => poor("copy-on-write allocates on every overwrite, and checksums can make the kernel buffer or copy O_DIRECT writes")
             .advise("use ext4 or XFS; on btrfs, at least run chattr +C on the empty directory"),
         "tmpfs" | "ramfs" => poor("memory-backed, so no data is durable")
             .advise("measure on the disk that will be used"),

@@ -178,6 +178,9 @@ impl<'a, E: Engine> Producer<'a, E> {
             let _ = set_current_timer_slack(NonZeroU64::new(1));
         }
         let mut outbox = Outbox::new(self.stage.content);
+        if self.load.schedule.is_none() {
+            outbox.prefault(self.load.in_flight);
+        }
         let mut deal = self.load.plan.deal(self.number, before);
         let warmed = self.warm_up(&mut outbox, &mut deal);
         let start = go.start(&self.load);

@@ -61,6 +61,10 @@ impl Engine for Stalling {
         Ok(Nothing)
     }
 
+    fn sync(&self, _: u32) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     fn syncs(&self) -> Option<u64> {
         None
     }

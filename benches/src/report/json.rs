@@ -156,6 +156,7 @@ fn phase_json(phase: &Phase) -> Value {
             "of_ceiling": phase.of_ceiling(),
         },
         "matched": phase.matched(),
+        "with_sync": phase.with_sync(),
         "usage": used.map(|used| used.to_json(bytes, is_append.then_some(bytes))),
         "rounds": phase.rounds.iter().map(round_json).collect::<Vec<_>>(),
     })

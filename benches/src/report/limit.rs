@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::Report;
 use crate::account::Used;
-use crate::results::Phase;
+use crate::results::{Pacing, Phase};
 
 /// A resource counts as the limit from this share on.
 const SATURATED: f64 = 0.8;
@@ -15,6 +15,8 @@ pub(super) struct Utilisation {
     iops: Option<f64>,
     bandwidth: Option<f64>,
     cpu: Option<f64>,
+    /// The shard polls while it waits for each request, so its CPU time shows no limit.
+    polls: bool,
 }
 
 impl Report<'_> {
@@ -33,7 +35,14 @@ impl Report<'_> {
         let process = used.cpu().zip(self.machine.cpu.cpus);
         let process = process.map(|(time, cpus)| time.as_secs_f64() / wall / cpus as f64);
         let thread = used.busiest_thread.map(|time| time.as_secs_f64() / wall);
-        Utilisation { iops, bandwidth, cpu: process.into_iter().chain(thread).reduce(f64::max) }
+        let cpu = process.into_iter().chain(thread).reduce(f64::max);
+        Utilisation {
+            iops,
+            bandwidth,
+            cpu,
+            polls: phase.pacing == Pacing::Closed { outstanding: 1 }
+                && !phase.answered_when.is_empty(),
+        }
     }
 
     /// The raw bandwidth for the phase's mix of reads and writes.
@@ -56,6 +65,7 @@ impl Utilisation {
     fn limit(&self) -> Option<&'static str> {
         let [iops, bandwidth, cpu] = self.shares();
         let device = if iops.1 > bandwidth.1 { iops } else { bandwidth };
+        let cpu = (cpu.0, cpu.1.filter(|_| !self.polls));
         [device, cpu].into_iter().find(|(_, share)| *share >= Some(SATURATED)).map(|(name, _)| name)
     }
 

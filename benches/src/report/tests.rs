@@ -52,6 +52,7 @@ fn fill(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
             engine,
             ceiling: Some(ceiling),
             matched: (phase.name != "durable").then_some(ceiling * 0.9375),
+            synced: (phase.name == "append").then_some((450.0, 600.0)),
         });
     }
 }
@@ -440,6 +441,9 @@ fn the_limit_is_the_saturated_resource() {
         }
         let limit = &report(&outcome, |report| report.to_json())["append"]["limit"];
         assert_eq!(limit["resource"], expected, "{limit}");
+        outcome.phases[0].pacing = Pacing::Closed { outstanding: 1 };
+        let lone = &report(&outcome, |report| report.to_json())["append"]["limit"];
+        assert_eq!(lone["resource"], expected.replace("cpu", "unknown"), "{lone}");
     }
 }
 

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use super::Report;
 use crate::account::Used;
-use crate::ceiling::sweep::describe;
+use crate::ceiling::sweep::{describe, write_fio_hint};
 use crate::latency::Latency;
 use crate::results::{Figure, Phase};
 use crate::run::Ended;
@@ -35,6 +35,7 @@ impl Report<'_> {
                 size::human_block(settings.shape.block as u64),
                 describe(granted),
             )?;
+            write_fio_hint(out, granted)?;
         }
         if let Some(files) = outcome.matched_files {
             let work = "every byte copied before a write and checksummed after a read";
@@ -81,6 +82,18 @@ impl Report<'_> {
                 percent(ratio),
                 significant(matched.mb_per_s),
                 interval_words(matched.ratio_interval_95, ratio, percent)
+            )?;
+        }
+        if let Some(synced) = phase.with_sync() {
+            let ratio = synced.mb_per_s / synced.ceiling_mb_per_s;
+            writeln!(
+                out,
+                "{:<8} with the final sync {} MB/s, {} of raw with its sync ({} MB/s){}",
+                "",
+                significant(synced.mb_per_s),
+                percent(ratio),
+                significant(synced.ceiling_mb_per_s),
+                interval_words(synced.ratio_interval_95, ratio, percent)
             )?;
         }
         self.print_latency(out, phase)?;

@@ -146,6 +146,10 @@ impl Engine for Open {
         Ok(Views { slices, next_offset })
     }
 
+    fn sync(&self, _: u32) -> Result<(), EngineError> {
+        Ok(())
+    }
+
     fn syncs(&self) -> Option<u64> {
         // One for each batch that it has ever stored.
         Some(self.logs.lock().unwrap().values().map(|log| log.len() as u64).sum())

@@ -217,6 +217,17 @@ impl Engine for Open {
         async move { Ok(call.await?) }
     }
 
+    fn sync(&self, partitions: u32) -> Result<(), EngineError> {
+        let flush = |partition| {
+            admitted(
+                || self.client.flush(id(Topic::Written, partition), corelog::Ack::Durable),
+                |call| matches!(call.refusal(), Some(AppendError::Busy)),
+            )
+        };
+        let calls: Vec<_> = (0..partitions).map(flush).collect();
+        Ok(calls.into_iter().try_for_each(|call| call.wait())?)
+    }
+
     fn syncs(&self) -> Option<u64> {
         let stats = self.client.stats_blocking().ok()?;
         let partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);

@@ -143,6 +143,9 @@ pub(crate) trait Engine: Sync {
         wait: Duration,
     ) -> impl Future<Output = Result<Self::Records, EngineError>> + Send;
 
+    /// Makes the first `partitions` partitions of [`Topic::Written`] durable.
+    fn sync(&self, partitions: u32) -> Result<(), EngineError>;
+
     /// Syncs of log files and journals begun since it was opened; None where it does not tell.
     fn syncs(&self) -> Option<u64>;
 

@@ -50,6 +50,14 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
             (figure(ratio * 100.0), quantity(number(json, "/matched/mb_per_s"), "MB/s"));
         let _ = writeln!(card, "<p>{share} % of matched ({rate})</p>");
     }
+    if let Some(rate) = number(json, "/with_sync/mb_per_s") {
+        let raw = quantity(number(json, "/with_sync/ceiling_mb_per_s"), "MB/s");
+        let _ = writeln!(
+            card,
+            "<p>With the final sync: {} (raw {raw})</p>",
+            quantity(Some(rate), "MB/s")
+        );
+    }
     if let Some(resource) = json["limit"]["resource"].as_str() {
         let limit = match resource {
             "iops" => "IOPS",

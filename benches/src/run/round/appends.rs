@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{Begin, Outcome, Runner, State, ring_rate, uninterrupted};
-use crate::ceiling::Matched;
+use crate::ceiling::{Matched, Measured};
 use crate::phases::follow::{self, Follow, From};
 use crate::phases::moved::Moved;
 use crate::phases::plan::Sent;
@@ -13,8 +13,8 @@ use crate::phases::produce::{self, Go, Load, SendTimes};
 use crate::phases::schedule::Schedule;
 use crate::run::NO_APPEND;
 use crate::run_error::RunError;
-use crate::stats::mb_per_s;
-use crate::subject::{Opener, Topic};
+use crate::stats::{mb_per_s, overall_rate};
+use crate::subject::{Engine, Opener, Topic};
 
 /// How long after the end of a timed phase what was due in it is still sent.
 const LATE: Duration = Duration::from_secs(10);
@@ -30,6 +30,14 @@ struct Appended {
     append: Moved,
     tail: Option<Moved>,
     catch_up: Option<Moved>,
+}
+
+/// One run of the raw baseline.
+struct Raw {
+    written: Measured,
+    /// Including the final sync, unless there were reads too.
+    synced: Option<Measured>,
+    read: Option<Measured>,
 }
 
 impl<O: Opener> Runner<'_, O> {
@@ -58,31 +66,41 @@ impl<O: Opener> Runner<'_, O> {
             Matched::write,
             || {
                 uninterrupted(match settings.catch_up {
-                    0 => self.ceiling.write_once(self.ceiling_bytes, shape).map(|one| (one, None)),
-                    _ => {
-                        let both = self.ceiling.mixed_once(self.ceiling_bytes, shape);
-                        both.map(|(wrote, read)| (wrote, Some(read)))
-                    }
+                    0 => self
+                        .ceiling
+                        .write_and_sync(self.ceiling_bytes, shape)
+                        .map(|(written, synced)| Raw { written, synced: Some(synced), read: None }),
+                    _ => self
+                        .ceiling
+                        .mixed_once(self.ceiling_bytes, shape)
+                        .map(|(written, read)| Raw { written, synced: None, read: Some(read) }),
                 })
             },
             || {
                 let State { number, engine, sent, .. } = state;
                 let engine = engine.as_ref().expect("opened before");
-                self.measured(Some(engine), |begin| {
+                let measured = self.measured(Some(engine), |begin| {
                     self.produce_and_follow(engine, *number, sent, begin)
-                })
+                })?;
+                let doing = "syncing".to_owned();
+                engine
+                    .sync(settings.partitions)
+                    .map_err(|source| RunError::Engine { doing, source })?;
+                Ok((measured, Instant::now()))
             },
         )?;
-        let (Appended { append, tail, catch_up }, used) = appended;
-        if let Some((wrote, _)) = wrote.first() {
-            outcome.granted = Some(wrote.granted);
+        let ((Appended { append, tail, catch_up }, used), synced_at) = appended;
+        if let Some(raw) = wrote.first() {
+            outcome.granted = Some(raw.written.granted);
         }
-        let written: Vec<_> =
-            wrote.iter().map(|(one, _)| mb_per_s(one.bytes, one.elapsed)).collect();
-        let reads = wrote.iter().filter_map(|(_, read)| read.as_ref());
-        let read: Vec<_> = reads.map(|one| mb_per_s(one.bytes, one.elapsed)).collect();
-        let written = ring_rate("append", &written, &mut outcome.notes);
-        let read = ring_rate("catch_up", &read, &mut outcome.notes);
+        let rates = |of: fn(&Raw) -> Option<Measured>| -> Vec<f64> {
+            wrote.iter().filter_map(of).map(|one| mb_per_s(one.bytes, one.elapsed)).collect()
+        };
+        let written = ring_rate("append", &rates(|raw| Some(raw.written)), &mut outcome.notes);
+        let read = ring_rate("catch_up", &rates(|raw| raw.read), &mut outcome.notes);
+        let synced = overall_rate(&rates(|raw| raw.synced)).map(|raw| {
+            (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
+        });
         let round = state.number + 1;
         if settings.duration.is_some() && append.exhausted_plan {
             outcome.notes.push(format!(
@@ -96,7 +114,9 @@ impl<O: Opener> Runner<'_, O> {
         }
         // The matched writes had the disk to themselves, unlike appends during a catch-up.
         let matched = matched.filter(|_| settings.catch_up == 0);
-        self.add_matched(outcome, "append", (append, used.clone()), written, matched);
+        if let Some(round) = self.add(outcome, "append", (append, used.clone()), written) {
+            (round.matched, round.synced) = (matched, synced);
+        }
         for (name, moved, ceiling) in [("tail", tail, written), ("catch_up", catch_up, read)] {
             if let Some(moved) = moved {
                 self.add(outcome, name, (moved, used.clone()), ceiling);

@@ -130,7 +130,9 @@ impl<O: Opener> Runner<'_, O> {
             },
         )?;
         let ceiling = ring_rate("poll", &read, &mut outcome.notes);
-        self.add_matched(outcome, "poll", polled, ceiling, matched);
+        if let Some(round) = self.add(outcome, "poll", polled, ceiling) {
+            round.matched = matched;
+        }
         Ok(())
     }
 
@@ -258,29 +260,17 @@ impl<O: Opener> Runner<'_, O> {
     }
 
     /// Adds a phase of this round, unless the user stopped it before anything was answered.
-    fn add(
+    fn add<'b>(
         &self,
-        outcome: &mut Outcome,
-        name: &str,
-        measured: (Moved, Used),
-        ceiling: Option<f64>,
-    ) {
-        self.add_matched(outcome, name, measured, ceiling, None);
-    }
-
-    /// Like `add`, with the MB/s of the matched baseline.
-    fn add_matched(
-        &self,
-        outcome: &mut Outcome,
+        outcome: &'b mut Outcome,
         name: &str,
         (moved, used): (Moved, Used),
         ceiling: Option<f64>,
-        matched: Option<f64>,
-    ) {
+    ) -> Option<&'b mut PhaseRound> {
         let mut phases = outcome.phases.iter_mut();
         let phase = phases.find(|phase| phase.name == name).expect("the workload has the phase");
         if moved.service.count() == 0 {
-            return;
+            return None;
         }
         let elapsed = moved.elapsed();
         let engine = match phase.figure {
@@ -303,8 +293,10 @@ impl<O: Opener> Runner<'_, O> {
             used,
             engine,
             ceiling,
-            matched,
+            matched: None,
+            synced: None,
         });
+        phase.rounds.last_mut()
     }
 }
 
