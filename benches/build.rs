@@ -1,16 +1,41 @@
-//! Tells the program which commit it was built from, for its reports. Without git it is unknown.
+//! Gives a program `CORELOG_VERSION`, for `--version`, and `CORELOG_COMMIT` if the commit is known.
+//! The broker and the inspector link to this file.
 
 use std::process::Command;
+use std::{env, fs};
 
 fn main() {
-    println!("cargo::rerun-if-changed=src");
-    if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]) {
-        println!("cargo::rerun-if-changed={log}");
-    }
-    // With `-dirty` where files differ from the commit: then it says little.
-    if let Some(commit) = git(&["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]) {
+    println!("cargo::rerun-if-env-changed=CORELOG_COMMIT");
+    let given = env::var("CORELOG_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let mut version = env!("CARGO_PKG_VERSION").to_owned();
+    if let Some(commit) = given.or_else(packaged).or_else(checked_out) {
         println!("cargo::rustc-env=CORELOG_COMMIT={commit}");
+        version += &format!(" ({commit})");
     }
+    println!("cargo::rustc-env=CORELOG_VERSION={version}");
+}
+
+/// The commit that `cargo package` recorded.
+fn packaged() -> Option<String> {
+    let info = fs::read_to_string(".cargo_vcs_info.json").ok()?;
+    let commit = info.split_once(r#""sha1": ""#)?.1.get(..12)?;
+    Some(commit.to_owned() + if info.contains(r#""dirty": true"#) { "-dirty" } else { "" })
+}
+
+/// The commit of this checkout. Debug builds omit it, because every commit would rebuild them.
+fn checked_out() -> Option<String> {
+    env::var("PROFILE").ok().filter(|profile| profile == "release")?;
+    let root = git(&["rev-parse", "--show-toplevel"])?;
+    // A copy inside another project's repository must not report that project's commit.
+    let manifest = fs::read_to_string(format!("{root}/crates/engine/Cargo.toml")).ok()?;
+    manifest.find(r#"name = "corelog""#)?;
+    let crates = fs::read_dir(format!("{root}/crates")).ok()?.flatten();
+    let log = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
+    let watched = crates.map(|it| it.path().join("src")).chain(["src".into(), log.into()]);
+    for path in watched.filter(|path| path.exists()) {
+        println!("cargo::rerun-if-changed={}", path.display());
+    }
+    git(&["describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"])
 }
 
 fn git(arguments: &[&str]) -> Option<String> {

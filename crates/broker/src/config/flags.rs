@@ -172,7 +172,7 @@ fn command() -> Command {
         .help("Check the options, print them and their sources as TOML, then exit");
     debug_assert!(LONG_ABOUT.contains(PASSWORD_VARIABLE));
     Command::new("corelog-broker")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(env!("CORELOG_VERSION"))
         .about(ABOUT)
         .long_about(LONG_ABOUT)
         .after_help(EXAMPLE)
