@@ -56,7 +56,7 @@ pub enum OpenDamage {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenReport {
-    /// The recovery case: a row name from the table "After a crash" in `docs/durability.md`.
+    /// The recovery case: a row name from the recovery table in `crates/storage/INTERNALS.md`.
     pub row: &'static str,
     /// A one-sentence explanation of that case.
     pub why: &'static str,

@@ -1,7 +1,7 @@
 //! The decision about a log's end: a table of facts and verdicts, and the function that looks a
 //! case up in it. Pure: the walk brings the facts, and the plan turns the verdict into steps.
 //!
-//! `docs/durability.md` shows the same table, written from the rows; a test compares the two.
+//! The crate's `INTERNALS.md` shows the same table, written from the rows; a test compares the two.
 
 /// How the walk over the log's end stopped.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -338,8 +338,8 @@ mod tests {
 
     #[test]
     fn the_document_shows_this_table() {
-        let document = include_str!("../../../../docs/durability.md");
+        let document = include_str!("../../INTERNALS.md");
         let table = markdown();
-        assert!(document.contains(&table), "docs/durability.md must show this table:\n\n{table}\n");
+        assert!(document.contains(&table), "INTERNALS.md must show this table:\n\n{table}\n");
     }
 }

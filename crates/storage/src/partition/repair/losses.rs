@@ -1,6 +1,10 @@
 //! Finds the offsets that no copy holds, and records the decision to give them up.
 //!
 //! An accepted loss is an empty `.gap` file. It deletes nothing: polls skip its offsets only while they are unreadable.
+//!
+//! Listing and accepting each read a damaged segment twice, to rule out a bad read, however many losses it
+//! has. If its file has changed since startup, it may have been put back, so the listing is repeated before
+//! a loss is accepted.
 
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,4 +1,7 @@
 //! The timing of the writes and syncs that no append waits for.
+//!
+//! For ten minutes after a device has run out of IOPS, these writes are spaced so that they use about a
+//! quarter of them. An append that waits for `written` or `durable` is never delayed by this.
 
 use std::cell::Cell;
 use std::time::Duration;

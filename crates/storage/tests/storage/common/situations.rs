@@ -131,7 +131,7 @@ fn manifest() -> PathBuf {
 
 /// The rows' names, as the document shows them.
 pub fn rows() -> Vec<&'static str> {
-    let document = include_str!("../../../../../docs/durability.md");
+    let document = include_str!("../../../INTERNALS.md");
     let rows = document.lines().skip_while(|line| !line.starts_with("| row | the walk stops"));
     rows.skip(2).map_while(|line| line.strip_prefix("| `")?.split('`').next()).collect()
 }
