@@ -7,6 +7,11 @@
 //! | below a quarter | stores no batch, and frees its ballast |
 //!
 //! The ballast is for disks that preallocation or another program has filled.
+//!
+//! If the others commit nothing for a second, an exhausted follower catches up without the batches, and
+//! copies them when it has space again. It never counts as a copy of a batch that it has omitted, so a send
+//! in flight may fit on no majority. The leader then ends its term after 10 s, and the next term commits
+//! that send without acknowledging it.
 
 use std::collections::HashMap;
 use std::io;

@@ -76,7 +76,7 @@ pub(crate) struct Report {
     pub(crate) ahead_bytes: u64,
 }
 
-/// The part of a report that release 95c94d12 lacks.
+/// The part of a report that version 0.1.2 lacks.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Details {
     /// The disk space that it offers for new sends.
@@ -89,7 +89,7 @@ pub(crate) struct Details {
     pub(crate) progress: Option<Progress>,
 }
 
-/// The part that release c3648056 lacks too.
+/// The part of a report that version 0.1.3 lacks too.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Progress {
     /// Its next entry to apply, and during a snapshot the sum of its committed offsets.

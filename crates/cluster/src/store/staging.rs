@@ -131,6 +131,9 @@ impl Store {
     }
 
     /// Skips the offsets below `offset` that are not committed here.
+    ///
+    /// They become a hole even if this node holds hidden batches there, because it cannot prove that those
+    /// were committed.
     async fn continue_at(&self, life: Life, offset: u64) -> io::Result<()> {
         let (start, committed, held) =
             self.with_track(life, |it| (it.start, it.committed, it.held()));

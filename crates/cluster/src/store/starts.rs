@@ -1,4 +1,7 @@
 //! The partitions' starts, which are replicated state.
+//!
+//! Every node serves a partition from the same start, and deletes the segments that are wholly below it.
+//! Segment boundaries can differ between nodes. Level 1 does not store the starts.
 
 use std::collections::HashMap;
 use std::io;

@@ -23,6 +23,14 @@ type FileCheck = fn(&[u8]) -> bool;
 
 /// An object store and the rules for it, for [`EngineBuilder::tier`](crate::EngineBuilder::tier). The
 /// rules may change at any start.
+///
+/// # Limits
+/// - A poll of evicted messages may return fewer than it asked for, and its records keep up to eight times
+///   their size in memory.
+/// - Each shard lets 512 polls wait for the store. Further ones fail with `Busy`.
+/// - Besides its cache, each shard uses up to 48 MiB for transfers, or 18 MiB if memory is scarce.
+/// - A replica can be tiered only as a [state machine](crate::EngineBuilder::state_machine).
+/// - `Log::reset_to` is refused, except beyond the end of a replica's log.
 #[derive(Debug, Clone)]
 #[must_use = "pass it to `EngineBuilder::tier` or `restore`"]
 pub struct Tier {

@@ -1,4 +1,7 @@
 //! Reads the bucket's manifest: at a start, after a write with an unknown result, and for a scrub.
+//!
+//! A write that timed out or conflicted is adopted if the manifest shows it, and is repeated otherwise. A
+//! manifest of a higher generation fences this node.
 
 use corelog_format::tier::{CATALOG_KEY, Fork, RemoteManifest, RemoteSegment, manifest_key};
 use corelog_io::Platform;
