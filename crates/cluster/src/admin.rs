@@ -39,7 +39,7 @@ pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -
         (Action::ForceInit, Some(node), _) if node.store.state().own.cluster.is_some() => {
             force_init(&node, &status)
         }
-        (Action::Status, _, Some(_)) if is_repeated => Ok(Step::Done(Status::clone(&status))),
+        (Action::Status, node, Some(_)) if is_repeated => report(node.as_deref(), &status),
         (_, node, Some(leader)) => {
             let address = node.and_then(|node| node.store.peers.address(leader.id));
             Ok(Step::Redirect(address.unwrap_or_else(|| leader.addresses.peer.clone())))
@@ -47,7 +47,7 @@ pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -
         (_, Some(node), _) if node.store.state().own.cluster.is_none() => {
             Ok(Step::Outside(Status::clone(&status)))
         }
-        (Action::Status, ..) => Ok(Step::Done(Status::clone(&status))),
+        (Action::Status, node, _) => report(node.as_deref(), &status),
         (action, Some(node), _) if shared.serves() && status.role == Role::Leader => {
             let attempt =
                 tokio::time::timeout(2 * STEP_TIME, change(&node, &status, action, is_repeated))
@@ -57,6 +57,19 @@ pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -
         _ => blocked(),
     };
     attempt.map_or_else(Reply::Refused, Reply::Admin)
+}
+
+/// A node with a problem also says where its log ends, so that an operator can choose the survivor
+/// for `force-init`. The applied index cannot tell that, because a restart sets it back.
+fn report(node: Option<&Running>, status: &Status) -> Attempt {
+    let mut status = status.clone();
+    if let Some(problem) = &mut status.problem
+        && let Some(last) = node.and_then(|node| node.store.state().last())
+    {
+        *problem +=
+            &format!("; its log ends in term {} with entry {}", last.leader_id.term, last.index);
+    }
+    Ok(Step::Done(status))
 }
 
 async fn init(node: Arc<Running>) -> Attempt {

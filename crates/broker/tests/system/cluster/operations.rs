@@ -104,6 +104,20 @@ fn a_force_init_that_has_failed_does_not_take_effect_later() {
 }
 
 #[test]
+fn a_restarted_survivor_says_where_its_log_ends() {
+    let mut nodes = formed(&[]);
+    nodes.send_all(0..5, 10);
+    let survivor = nodes.leader();
+    let applied = nodes.http(survivor).metrics().find("corelog_broker_cluster_applied_index");
+    (0..3).for_each(|node| nodes.kill(node));
+    nodes.start(survivor);
+    let status = || nodes.command(survivor, &["status"]).unwrap();
+    let status = until("the end of the log", status, |it| it.contains("with entry "));
+    let last = status.split_once("with entry ").unwrap().1.split_once('.').unwrap().0;
+    assert!(last.parse::<f64>().unwrap() >= applied.unwrap(), "{applied:?}: {status}");
+}
+
+#[test]
 fn the_backup_of_a_member_starts_a_cluster_of_its_own() {
     let mut nodes = formed(&[]);
     nodes.send_all(0..3, 10);
