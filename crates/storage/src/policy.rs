@@ -36,9 +36,9 @@ pub struct Policy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetentionHold {
-    /// The consumer or group with the lowest stored offset.
+    /// The consumer or group.
     pub consumer: ConsumerKey,
-    /// That offset.
+    /// Its stored offset.
     pub offset: u64,
     /// Bytes of the segments that would be deleted otherwise.
     pub bytes: u64,

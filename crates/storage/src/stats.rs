@@ -37,6 +37,8 @@ macro_rules! counts {
             pub watermarks: Watermarks,
             /// Segments, the active one included.
             pub segments: usize,
+            /// Retained messages that polls can see, which is the lag of a consumer without a stored offset.
+            pub readable_messages: u64,
             $($(#[$doc])* pub $name: u64,)*
             /// Writes in flight now.
             pub writes_in_flight: usize,
@@ -62,6 +64,7 @@ macro_rules! counts {
                 PartitionStats {
                     watermarks,
                     segments: 0,
+                    readable_messages: 0,
                     $($name: counts.$name,)*
                     writes_in_flight: 0,
                     waiting_appends: 0,

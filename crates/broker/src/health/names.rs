@@ -21,7 +21,7 @@ impl Names {
         }
     }
 
-    pub(super) fn of(
+    pub(crate) fn of(
         &self,
         catalog: &Catalog,
         id: PartitionId,

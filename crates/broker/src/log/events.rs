@@ -12,6 +12,7 @@ use crate::BackupReport;
 use crate::limits::Shortage;
 use corelog::PartitionId;
 use corelog::consumers::{ClientId, ConsumerKey};
+use corelog::stats::RetentionHold;
 use corelog::streams::Resolved;
 
 /// Tells one event of the kind `$name`, if somebody wants it and not too many were told.
@@ -54,6 +55,7 @@ pub(crate) struct Events {
     limit_adjusted: Pace,
     memory_insufficient: Pace,
     consumer_blocks_retention: Pace,
+    consumer_blocks_deletion: Pace,
     partition_read_only: Pace,
     backup_started: Pace,
     backup_completed: Pace,
@@ -232,6 +234,18 @@ impl Events {
         tell!(self, consumer_blocks_retention, WARN, { %partition, %consumer, consumer_name, },
             "this consumer blocks the topic's retention; advance or delete its offset, or start \
              with --retention-ignores-consumers");
+    }
+
+    pub(crate) fn consumer_blocks_deletion(
+        &self,
+        partition: PartitionId,
+        RetentionHold { consumer, offset, bytes, .. }: RetentionHold,
+        consumer_name: Option<&str>,
+    ) {
+        tell!(self, consumer_blocks_deletion, WARN,
+            { %partition, %consumer, consumer_name, offset, bytes, },
+            "segments are not deleted because this consumer has not read them; advance or delete \
+             its offset, and repeat the request");
     }
 
     pub(crate) fn partition_read_only(&self, partition: PartitionId, accept: &Path) {

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::UNIX_EPOCH;
 
-use corelog::consumers::ConsumerKind;
 use corelog::stats::EngineStats;
+use corelog::streams::Catalog;
 
 use super::counters::{Count, Counters, ENDS};
 use super::text::{Families, Kind, Metric};
@@ -74,55 +74,16 @@ const TLS_EXPIRY: Metric = (
 const BUILD: Metric =
     ("corelog_build_info", Kind::Gauge, "Always 1; the label holds the broker version.");
 
-const LAG: Metric = (
-    "corelog_broker_consumer_lag_messages",
-    Kind::Gauge,
-    "Retained messages after a consumer's stored offset.",
-);
-const HELD: Metric = (
-    "corelog_broker_retention_held_bytes",
-    Kind::Gauge,
-    "Bytes that retention would delete if consumers had read them.",
-);
-
 const RESIDENT: Metric =
     ("process_resident_memory_bytes", Kind::Gauge, "Resident memory in bytes.");
 const OPEN_FDS: Metric = ("process_open_fds", Kind::Gauge, "Open file descriptors.");
 const MAX_FDS: Metric = ("process_max_fds", Kind::Gauge, "Limit on open file descriptors.");
 
-/// Adds consumer lag and the bytes that it keeps from retention.
-fn put_consumers(families: &Families, stats: &EngineStats) {
-    for shard in &stats.shards {
-        let holds = shard.partitions.iter().filter_map(|(_, partition)| partition.retention_hold);
-        let held = holds.map(|hold| hold.bytes).sum();
-        families.put(HELD, &[("shard", &shard.shard.to_string())], held);
-        for lag in &shard.consumers {
-            let ids = [
-                lag.partition.stream,
-                lag.partition.topic,
-                lag.partition.partition,
-                lag.consumer.id,
-            ];
-            let ids = ids.map(|id| id.to_string());
-            let kind =
-                if lag.consumer.kind == ConsumerKind::Consumer { "consumer" } else { "group" };
-            let labels = [
-                ("stream", &*ids[0]),
-                ("topic", &ids[1]),
-                ("partition", &ids[2]),
-                ("kind", kind),
-                ("id", &ids[3]),
-            ];
-            families.put(LAG, &labels, lag.messages);
-        }
-    }
-}
-
 /// Renders the broker's and the process's metrics. Every scrape starts with an empty set, so the
 /// series of deleted consumers and partitions disappear.
-pub(super) fn render(shared: &Shared, stats: Option<&EngineStats>) -> String {
+pub(super) fn render(shared: &Shared, catalog: &Catalog, stats: Option<&EngineStats>) -> String {
     let families = &Families::default();
-    stats.into_iter().for_each(|stats| put_consumers(families, stats));
+    stats.into_iter().for_each(|stats| super::consumers::put(families, catalog, stats));
     families.put(ENGINE_UP, &[], stats.is_some().into());
     families.put(HEALTH_CHECKS, &[], shared.health.checks.load(Ordering::Relaxed));
     for (number, shard) in shared.counters.iter().enumerate() {

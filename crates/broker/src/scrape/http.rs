@@ -279,7 +279,8 @@ impl Started {
     fn metrics(&self) -> String {
         let stats = self.stats().inspect_err(|why| self.shared.events.scrape_failed(why)).ok();
         let engine = stats.as_ref().map(|stats| lock(&self.published).render(stats));
-        engine.unwrap_or_default() + &broker::render(&self.shared, stats.as_ref())
+        engine.unwrap_or_default()
+            + &broker::render(&self.shared, &self.client.catalog(), stats.as_ref())
     }
 }
 

@@ -5,6 +5,7 @@
 //! | `counters` | per-shard connection and request counters |
 //! | `broker` | the broker's and the process's metrics |
 //! | `cluster` | those of a node of a cluster |
+//! | `consumers` | consumer lag, and what it keeps from retention |
 //! | `recorder` | the engine's metrics |
 //! | `text`, `histogram` | rendering |
 //! | `options` | the option catalog as JSON |
@@ -12,6 +13,7 @@
 
 mod broker;
 mod cluster;
+mod consumers;
 mod counters;
 mod histogram;
 mod http;

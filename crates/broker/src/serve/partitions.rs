@@ -31,12 +31,17 @@ pub(super) fn bounded(count: u32, min: u32) -> Result<(), Failure> {
     }
 }
 
-/// Where nothing can be deleted, that is success.
+/// As in the reference server, this succeeds even if consumers hold the segments, so they are logged.
 pub(super) async fn delete_segments(here: &Here, permit: Permit<'_>, body: &[u8]) -> Answered {
     let DeleteSegments { topic, partition, count } = DeleteSegments::decode(body)?;
     let client = here.client.pinned();
     let id = here.partition(topic, partition).map_err(Failure::Result)?;
     permit.confirm(here, id.stream, id.topic)?;
+    // If the partition cannot answer, the deletion reports why.
+    for hold in client.log(id).holders(count).await.unwrap_or_default() {
+        let name = here.shared.names.of(&client.catalog(), id, hold.consumer);
+        here.shared.events.consumer_blocks_deletion(id, hold, name.as_deref());
+    }
     if let Some(cluster) = &here.shared.cluster {
         let incarnation = cluster::incarnation(here, permit, topic, id)?;
         return match cluster.delete_segments(id, incarnation, count).await {

@@ -10,7 +10,7 @@ use redb::{ReadableDatabase, ReadableTableMetadata, TableDefinition};
 
 use crate::client::{Client, join, name, named};
 use crate::launch::{PASSWORD_VARIABLE, broker, directory, log_in, own_address, program};
-use crate::messages::{From, ME, block, create, poll_body, polled, send, to};
+use crate::messages::{From, ME, block, create, poll_body, polled, send, to, topic};
 use crate::running::Running;
 
 const PARTITION: &str = "streams/0/topics/0/partitions/0";
@@ -106,6 +106,63 @@ fn an_abandoned_consumer_is_named_in_the_log() {
     let program = broker(&data).start();
     abandon(&mut log_in(&program), &join([&[1], &named("nightly-export")]));
     program.await_log("nightly-export");
+}
+
+#[test]
+fn those_who_keep_segments_from_being_deleted_are_named_in_the_log() {
+    let data = directory();
+    let program = broker(&data).start();
+    let mut client = log_in(&program);
+    let options = block(&[("segment_size", "1MiB"), ("durability", "persisted")]);
+    create(&mut client, 1, &options);
+    send_forty(&mut client);
+    for (consumer, offset) in [("forgotten", 0), ("straggler", 20), ("finished", 21)] {
+        let consumer = join([&[1], &named(consumer)]);
+        let poll = poll_body(&consumer, Some(0), From::Offset(offset), 1, true);
+        polled(&client.question(100, &poll));
+    }
+    client.ask(138, &join([&topic(), &0_u32.to_le_bytes(), &2_u32.to_le_bytes()])).done();
+    program.signal(Signal::TERM);
+    let log = program.wait().log;
+    let held = Vec::from_iter(log.lines().filter(|it| it.contains("consumer_blocks_deletion")));
+    assert_eq!(held.len(), 2, "{log}");
+    assert!(held[0].contains("forgotten") && held[1].contains("straggler"), "{log}");
+}
+
+#[test]
+fn a_group_lags_in_partitions_where_it_has_stored_nothing() {
+    let broker = Running::start_with(|config| config.metrics = Some(config.listen));
+    let mut client = broker.log_in();
+    create(&mut client, 3, &[]);
+    for (partition, count) in [(0, 5), (1, 40), (2, 60)] {
+        send(&mut client, &to(partition), &vec!["x"; count]).done();
+    }
+    // More lags than a shard lists: a total also counts those that are omitted.
+    for groups in [0..2, 2..1100] {
+        for group in groups.clone() {
+            client.ask(139, &join([&topic(), &name(&format!("g{group}"))])).done();
+        }
+        client.ask(148, &join([&topic(), &named("g0")])).done();
+        let poll = poll_body(&join([&[2], &named("g0")]), Some(0), From::First, 5, true);
+        polled(&client.question(100, &poll));
+        let metrics = broker.http().metrics();
+        let total =
+            |id| metrics.find(&format!(r#"corelog_broker_group_lag_messages{{id="{id}"}}"#));
+        assert_eq!([total(0), total(1)], [Some(100.0), Some(105.0)]);
+        let lag = |id| metrics.find(&format!(r#"{LAG}{{partition="{id}",kind="group",id="0"}}"#));
+        match groups.start {
+            0 => assert_eq!([0, 1, 2].map(lag), [0.0, 40.0, 60.0].map(Some)),
+            _ => assert_eq!(lag(0), None),
+        }
+    }
+}
+
+#[test]
+fn help_wraps_to_the_terminal() {
+    for (flag, columns) in [("-h", 80), ("--help", 80), ("-h", 300)] {
+        let help = program().arg(flag).env("COLUMNS", columns.to_string()).run().success().stdout;
+        assert_eq!(help.lines().find(|line| line.len() > columns.min(100)), None);
+    }
 }
 
 #[test]

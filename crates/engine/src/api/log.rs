@@ -11,7 +11,7 @@ use corelog_shard::{
 };
 use corelog_storage::{
     Ack, ConsumerKey, Coordinator, Cut, Deletion, LogBounds, LossQuery, PlannedStart, RepairSource,
-    SourceError,
+    RetentionHold, SourceError,
 };
 
 use crate::api::client::Client;
@@ -79,6 +79,12 @@ impl Log {
     /// Where the log would begin after `deletion`; `None` if that releases no segment. Deletes nothing.
     pub fn plan_start(&self, deletion: Deletion) -> Call<Option<PlannedStart>, ControlError> {
         self.client.plan_start(self.id, deletion)
+    }
+
+    /// The consumers and groups whose stored offsets keep [`Client::delete_segments`] from deleting
+    /// `count` segments. The slowest comes first, and at most 16 are returned.
+    pub fn holders(&self, count: u32) -> Call<Vec<RetentionHold>, ControlError> {
+        self.client.holders(self.id, count)
     }
 
     /// Hides the messages below `start` from polls, and deletes the segments wholly below it in the

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use corelog_storage::{
     Ack, ConsumerKey, Cut, Deletion, LogBounds, LossQuery, LostRange, PlannedStart, PollQuery,
-    RepairSource, Scrubbed, Snapshot, Trimmed,
+    RepairSource, RetentionHold, Scrubbed, Snapshot, Trimmed,
 };
 
 use crate::api::client::{AppendCall, Client, Outgoing, PollCall};
@@ -46,6 +46,11 @@ impl Client {
         deletion: Deletion,
     ) -> Call<Option<PlannedStart>, ControlError> {
         self.ask(id, &self.shards().owner_of(id).plans, |reply| Ask::PlanStart { deletion, reply })
+    }
+
+    /// See [`corelog_storage::Partition::holders`].
+    pub fn holders(&self, id: PartitionId, count: u32) -> Call<Vec<RetentionHold>, ControlError> {
+        self.ask(id, &self.shards().owner_of(id).holders, |reply| Ask::Holders { count, reply })
     }
 
     /// See [`corelog_storage::Partition::set_visible`].

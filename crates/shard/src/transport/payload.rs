@@ -71,6 +71,8 @@ pub struct ShardStats {
     pub partitions: Vec<(PartitionId, PartitionStats)>,
     /// The 1,024 largest consumer lags, in no order. Empty if only totals were requested.
     pub consumers: Vec<ConsumerLag>,
+    /// The lag behind every offset that a group has stored. Empty if only totals were requested.
+    pub groups: Vec<ConsumerLag>,
     /// Partitions that could not be opened or failed since, by id.
     pub failed: Vec<PartitionFailure>,
     /// Requests served, from the mailbox and from code on the shard.

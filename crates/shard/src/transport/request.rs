@@ -129,6 +129,10 @@ pub(crate) enum Ask {
         deletion: corelog_storage::Deletion,
         reply: Reply<Option<corelog_storage::PlannedStart>, ControlError>,
     },
+    Holders {
+        count: u32,
+        reply: Reply<Vec<corelog_storage::RetentionHold>, ControlError>,
+    },
     SetVisible {
         end: u64,
         reply: Reply<LogBounds, ControlError>,
@@ -241,6 +245,7 @@ impl Ask {
                 reply.send(Err(why.into()))
             }
             Ask::PlanStart { reply, .. } => reply.send(Err(why.into())),
+            Ask::Holders { reply, .. } => reply.send(Err(why.into())),
             Ask::SetStart { reply, .. }
             | Ask::SetVisible { reply, .. }
             | Ask::Cut { reply, .. }

@@ -63,6 +63,7 @@ pub(crate) struct Handle {
     pub(crate) stores: Arc<Replies<(), OffsetError>>,
     pub(crate) offsets: Arc<Replies<Option<u64>, OffsetError>>,
     pub(crate) plans: Arc<Replies<Option<corelog_storage::PlannedStart>, ControlError>>,
+    pub(crate) holders: Arc<Replies<Vec<corelog_storage::RetentionHold>, ControlError>>,
     pub(crate) losses: Arc<Replies<Vec<corelog_storage::LostRange>, ControlError>>,
     pub(crate) scrubs: Arc<Replies<corelog_storage::Scrubbed, ControlError>>,
     pub(crate) trims: Arc<Replies<Trimmed, ControlError>>,
@@ -350,6 +351,7 @@ impl Handle {
             stores: controls(),
             offsets: controls(),
             plans: controls(),
+            holders: controls(),
             losses: controls(),
             scrubs: controls(),
             trims: controls(),
@@ -413,6 +415,7 @@ impl Handle {
         self.stores.close();
         self.offsets.close();
         self.plans.close();
+        self.holders.close();
         self.losses.close();
         self.scrubs.close();
         self.trims.close();
@@ -437,6 +440,7 @@ impl Handle {
         self.stores.fail_all();
         self.offsets.fail_all();
         self.plans.fail_all();
+        self.holders.fail_all();
         self.losses.fail_all();
         self.scrubs.fail_all();
         self.trims.fail_all();

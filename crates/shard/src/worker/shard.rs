@@ -383,6 +383,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 self.control(id, planned, ControlError::Trim, reply);
                 Ok(())
             }
+            Ask::Holders { count, reply } => {
+                let holders = async move { Ok(partition.holders(count).await) };
+                self.control(id, holders, ControlError::Trim, reply);
+                Ok(())
+            }
             Ask::SetVisible { end, reply } => contained(|| {
                 partition.set_visible(end);
                 reply.send(Ok(partition.bounds()));

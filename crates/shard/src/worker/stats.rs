@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::rc::Rc;
 
+use corelog_format::ConsumerKind;
 use corelog_io::Platform;
 use corelog_storage::Journal;
 
@@ -31,7 +32,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             let ids = state.partitions.borrow().ids();
             state.yield_now().await;
             let mut all = Vec::with_capacity(ids.len());
-            let (mut consumers, mut failed) = (Vec::new(), Vec::new());
+            let (mut consumers, mut groups, mut failed) = (Vec::new(), Vec::new(), Vec::new());
             for run in ids.chunks(RUN) {
                 {
                     let partitions = state.partitions.borrow();
@@ -44,7 +45,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                             (partition.watermarks().start(), partition.readable_end());
                         for (consumer, offset) in partition.consumer_offsets() {
                             let messages = end.saturating_sub(start.max(offset + 1));
-                            consumers.push(ConsumerLag { partition: id, consumer, messages });
+                            let lag = ConsumerLag { partition: id, consumer, messages };
+                            consumers.push(lag);
+                            if consumer.kind == ConsumerKind::ConsumerGroup {
+                                groups.push(lag);
+                            }
                         }
                     }
                     if consumers.len() > LAGS_MAX {
@@ -56,7 +61,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             }
             let totals = state.totals(failed);
             let tasks = totals.tasks - 1;
-            reply.send(Ok(ShardStats { partitions: all, consumers, tasks, ..totals }));
+            reply.send(Ok(ShardStats { partitions: all, consumers, groups, tasks, ..totals }));
         });
     }
 
@@ -71,6 +76,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             damaged_segments: shared.damaged_segments(),
             partitions: Vec::new(),
             consumers: Vec::new(),
+            groups: Vec::new(),
             failed,
             requests: self.requests.get(),
             runs: self.runs.get(),

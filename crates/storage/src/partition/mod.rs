@@ -481,6 +481,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             (inner.appender.borrow(), inner.view.status.condition().max(least));
         PartitionStats {
             missing_messages,
+            readable_messages: self.readable_end().saturating_sub(self.watermarks().start()),
             segments: inner.segment_count(),
             writes_in_flight: appender.writes_in_flight(),
             waiting_appends: appender.waiting_appends(),

@@ -19,6 +19,8 @@ use crate::read::latest_foreign;
 /// Most segments that one pass drops: the rest follows with the next.
 const SEGMENTS_A_PASS: usize = 16;
 
+const HOLDERS_MAX: usize = 16;
+
 /// How often blocked retention is reported, in microseconds.
 const REPORT_EVERY_US: u64 = 600_000_000;
 
@@ -41,6 +43,13 @@ impl Blocked {
         }
         is_due
     }
+}
+
+/// What a consumer with this stored offset has not read of `due`.
+fn hold(due: &[SealedSegment], (consumer, offset): (ConsumerKey, u64)) -> Option<RetentionHold> {
+    let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
+    let bytes = unread.filter_map(|segment| segment.bytes).sum();
+    (due.last()?.end_offset > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
 }
 
 /// Until when a partition keeps its messages. The default keeps them for ever.
@@ -173,12 +182,16 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// The slowest consumer, if it has not read all of `due`.
     fn hold_on(&self, due: &[SealedSegment]) -> Option<RetentionHold> {
-        let end = due.last()?.end_offset;
-        let offsets = self.consumer_offsets().into_iter();
-        let (consumer, offset) = offsets.min_by_key(|(_, offset)| *offset)?;
-        let unread = due.iter().filter(|segment| segment.end_offset > offset + 1);
-        let bytes = unread.filter_map(|segment| segment.bytes).sum();
-        (end > offset + 1).then_some(RetentionHold { consumer, offset, bytes })
+        due.last()?;
+        hold(due, self.consumer_offsets().into_iter().min_by_key(|(_, offset)| *offset)?)
+    }
+
+    /// The consumers that have not read all of the `count` oldest sealed segments, slowest first.
+    /// At most 16 are returned.
+    pub async fn holders(&self, count: u32) -> Vec<RetentionHold> {
+        let (due, mut offsets) = (self.oldest(count).await, self.consumer_offsets());
+        offsets.sort_unstable_by_key(|(_, offset)| *offset);
+        offsets.into_iter().take(HOLDERS_MAX).map_while(|stored| hold(&due, stored)).collect()
     }
 
     /// Deletes `due`. Unless it `spares_unread`, it reports the slowest consumer that it overtakes.

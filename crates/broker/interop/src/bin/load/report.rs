@@ -59,6 +59,9 @@ pub fn print(rows: &[Row]) {
     for row in rows {
         let of = |name| median(&row.broker, name);
         let beside = |outcomes: &[Outcome]| {
+            if outcomes.is_empty() {
+                return "not measured".to_owned();
+            }
             format!(
                 "{:.0} ({:.0} %), {:.0}, {:.2}, {:.2}",
                 median(outcomes, "mb_per_s"),

@@ -1,0 +1,90 @@
+//! Consumer lag, and the bytes that it keeps from retention.
+
+use std::cmp::Reverse;
+use std::collections::{BinaryHeap, HashMap};
+
+use corelog::PartitionId;
+use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::stats::{EngineStats, ShardStats};
+use corelog::streams::Catalog;
+
+use super::text::{Families, Kind, Metric};
+
+const LAG: Metric = (
+    "corelog_broker_consumer_lag_messages",
+    Kind::Gauge,
+    "Retained messages of a partition that a consumer or group has not read.",
+);
+const GROUP_LAG: Metric = (
+    "corelog_broker_group_lag_messages",
+    Kind::Gauge,
+    "Retained messages of a topic that a group has not read.",
+);
+const HELD: Metric = (
+    "corelog_broker_retention_held_bytes",
+    Kind::Gauge,
+    "Bytes that retention would delete if consumers had read them.",
+);
+
+/// The limit on the series of `LAG` per shard.
+const SERIES_MAX: usize = 1024;
+
+/// By stream and topic, the id and the total lag of each group.
+type Totals = HashMap<(u32, u32), Vec<(u32, u64)>>;
+
+pub(super) fn put(families: &Families, catalog: &Catalog, stats: &EngineStats) {
+    let mut totals = Totals::new();
+    for stream in catalog.streams() {
+        for topic in catalog.topics(stream.id).unwrap_or_default() {
+            let groups = catalog.groups(stream.id, topic.id).unwrap_or_default();
+            totals.insert((stream.id, topic.id), groups.iter().map(|it| (it.id, 0)).collect());
+        }
+    }
+    for shard in &stats.shards {
+        let holds = shard.partitions.iter().filter_map(|(_, partition)| partition.retention_hold);
+        let held = holds.map(|hold| hold.bytes).sum();
+        families.put(HELD, &[("shard", &shard.shard.to_string())], held);
+        for (Reverse(messages), at, key) in largest_lags(shard, &mut totals) {
+            let ids = [at.stream, at.topic, at.partition, key.id].map(|id| id.to_string());
+            let kind = if key.kind == ConsumerKind::Consumer { "consumer" } else { "group" };
+            let labels = [
+                ("stream", &*ids[0]),
+                ("topic", &ids[1]),
+                ("partition", &ids[2]),
+                ("kind", kind),
+                ("id", &ids[3]),
+            ];
+            families.put(LAG, &labels, messages);
+        }
+    }
+    for ((stream, topic), groups) in totals {
+        for (id, total) in groups {
+            let [stream, topic, id] = [stream, topic, id].map(|id| id.to_string());
+            families.put(GROUP_LAG, &[("stream", &stream), ("topic", &topic), ("id", &id)], total);
+        }
+    }
+}
+
+/// The largest lags of a shard. All lags of its groups are added to `totals`. A group reads every
+/// partition of its topic, so it lags by the whole partition until it stores an offset there.
+fn largest_lags(
+    shard: &ShardStats,
+    totals: &mut Totals,
+) -> BinaryHeap<(Reverse<u64>, PartitionId, ConsumerKey)> {
+    let stored: HashMap<_, _> =
+        shard.groups.iter().map(|lag| ((lag.partition, lag.consumer.id), lag.messages)).collect();
+    let consumers = shard.consumers.iter().filter(|it| it.consumer.kind == ConsumerKind::Consumer);
+    let mut largest: BinaryHeap<_> =
+        consumers.map(|lag| (Reverse(lag.messages), lag.partition, lag.consumer)).collect();
+    for (at, partition) in &shard.partitions {
+        for (group, total) in totals.get_mut(&(at.stream, at.topic)).into_iter().flatten() {
+            let messages = *stored.get(&(*at, *group)).unwrap_or(&partition.readable_messages);
+            *total += messages;
+            largest.push((Reverse(messages), *at, ConsumerKey::group(*group)));
+            if largest.len() > SERIES_MAX {
+                largest.pop();
+            }
+        }
+    }
+    largest
+}
