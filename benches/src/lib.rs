@@ -12,6 +12,7 @@
 //! | `account`, `machine` | Resource usage and the machine description |
 //! | `check`, `crash` | Data verification, also after a process is killed |
 //! | `stats`, `latency` | Medians, confidence intervals and histograms |
+//! | `units`, `size` | Formatting of numbers, times and sizes |
 //! | `report`, `compare`, `doctor` | Reports, comparison of results and environment checks |
 //! | [`micro`] | The micro-benchmark harness |
 
@@ -41,5 +42,6 @@ mod run_error;
 mod size;
 pub mod stats;
 mod subject;
+mod units;
 
 pub use cli::main;

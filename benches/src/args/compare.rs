@@ -79,7 +79,7 @@ impl FromStr for Files {
 /// Where to look.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct DoctorArgs {
-    /// An existing directory on the disk to check; it is left unchanged
+    /// An existing directory on the disk to check; your files in it are not touched
     #[arg(long, value_name = "DIR", default_value = ".")]
     pub(crate) dir: PathBuf,
 
@@ -91,7 +91,7 @@ pub(crate) struct DoctorArgs {
 /// A result made into a page.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ReportArgs {
-    /// Result of `run --json`
+    /// Result of `run --json`, with any preset
     #[arg(value_name = "RESULT")]
     pub(crate) result: PathBuf,
 

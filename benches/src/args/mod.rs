@@ -32,7 +32,7 @@ use crate::crash::ChildArgs;
 
 /// Benchmark Corelog against the raw I/O baseline of the same disk, in one run
 #[derive(Debug, Parser)]
-#[command(name = "corelog-bench", version, max_term_width = 100)]
+#[command(name = "corelog-bench", version = env!("CORELOG_VERSION"), max_term_width = 100)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use crate::latency::Latency;
+use crate::units::time;
 
 /// Most of them: they stand on one line.
 const COUNT_MAX: usize = 12;
@@ -38,11 +39,11 @@ impl FromStr for Percentiles {
 }
 
 impl Percentiles {
-    /// `p50 120, p99 480, max 900 us`.
+    /// `p50 120 us, p99 480 us, max 1.20 ms`.
     pub(crate) fn line(&self, latency: &Latency) -> String {
-        let one = |percent: &f64| format!("p{percent} {:.0}, ", latency.percentile_us(*percent));
+        let one = |percent: &f64| format!("p{percent} {}, ", time(latency.percentile_us(*percent)));
         let all: String = self.0.iter().map(one).collect();
-        format!("{all}max {:.0} us", latency.max_us())
+        format!("{all}max {}", time(latency.max_us()))
     }
 }
 
@@ -58,7 +59,7 @@ mod tests {
         (1..=1000).for_each(|us| latency.record(Duration::from_micros(us)));
         let line = |text: &str| text.parse().map(|asked: Percentiles| asked.line(&latency));
         assert_eq!(Percentiles::default().line(&latency), line("50,99,99.9").unwrap());
-        assert_eq!(line("0, 25,99.95").unwrap(), "p0 1, p25 250, p99.95 1000, max 1000 us");
+        assert_eq!(line("0, 25,99.95").unwrap(), "p0 1 us, p25 250 us, p99.95 1 ms, max 1 ms");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use corelog::machine::Runtime;
+use corelog::machine::{Resources, Runtime};
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN};
 
 use super::journal::JournalArgs;
@@ -181,8 +181,14 @@ pub(crate) struct RunArgs {
 /// Rounds unless given: enough for an interval, few enough for a minute.
 const ROUNDS: u32 = 9;
 
-/// Shards share a CPU in tests; hundreds of them do not even start in time.
-const SHARDS_A_CPU: usize = 16;
+/// Shards per CPU that are accepted on any machine.
+const SHARDS_PER_CPU: usize = 16;
+
+/// Shards per CPU that are accepted if the memory suffices. Hundreds do not start in time.
+const SHARDS_PER_CPU_MAX: usize = 64;
+
+/// Memory for a shard whose buffers the engine has scaled down, and for its baseline ring.
+const SHARD_BYTES_MIN: usize = 32 << 20;
 
 /// Partitions that consumers beside producers have at most: with 5,000 of them their waits took the
 /// CPU, and the appends came to 1 MB/s.
@@ -207,12 +213,7 @@ impl RunArgs {
             return Err("--poll-size must be greater than 0".to_owned());
         }
         let shards = self.shards.unwrap_or_else(|| default_shards(cpus));
-        if usize::from(shards) > SHARDS_A_CPU * cpus {
-            return Err(format!(
-                "--shards {shards} exceeds {SHARDS_A_CPU} shards per CPU on this machine's \
-                 {cpus} CPUs; lower --shards"
-            ));
-        }
+        check_shards(shards, cpus, Resources::detect().memory_bytes)?;
         let producers = self.producers.unwrap_or(workload.producers);
         let is_default = self.total.is_none() && self.rounds.is_none() && self.duration.is_none();
         let rounds = if self.duration.is_some() { 1 } else { ROUNDS };
@@ -320,6 +321,16 @@ pub(super) fn sizes(
 /// Half of the CPUs: the producers have the others.
 pub(super) fn default_shards(cpus: usize) -> u16 {
     u16::try_from(cpus / 2).unwrap_or(u16::MAX).clamp(1, 1024)
+}
+
+fn check_shards(shards: u16, cpus: usize, memory_bytes: usize) -> Result<(), String> {
+    let most =
+        (memory_bytes / SHARD_BYTES_MIN).clamp(SHARDS_PER_CPU * cpus, SHARDS_PER_CPU_MAX * cpus);
+    if usize::from(shards) <= most {
+        return Ok(());
+    }
+    let memory = crate::size::human(memory_bytes as u64);
+    Err(format!("{cpus} CPUs and {memory} of memory allow at most {most} shards; lower --shards"))
 }
 
 /// Refuses what contradicts itself.
@@ -503,9 +514,10 @@ mod tests {
 
     #[test]
     fn shards_have_cpus_to_run_on() {
-        let (args, _) = run("--shards 33").unwrap();
+        let (args, _) = run("--shards 129").unwrap();
         let error = args.settings(2).unwrap_err();
         assert!(error.contains("2 CPUs") && error.contains("lower --shards"), "{error}");
         assert!(run("--shards 32").unwrap().0.settings(2).is_ok());
+        assert!(check_shards(64, 2, 2 << 30).is_ok() && check_shards(64, 2, 1 << 30).is_err());
     }
 }

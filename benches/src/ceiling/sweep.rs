@@ -14,6 +14,7 @@ use crate::report::{SCHEMA, ended_name, percentiles, program};
 use crate::run::Ended;
 use crate::size;
 use crate::stats::{mb_per_s, median};
+use crate::units::{figure, time};
 
 /// Requests of one measurement at most: small blocks need fewer bytes for a steady figure.
 const REQUESTS_MAX: u64 = 16_384;
@@ -150,11 +151,11 @@ impl Sweep {
         for cell in self.cells.iter().filter(|cell| !cell.read_mb_per_s.is_empty()) {
             writeln!(
                 out,
-                "{:>9} {:>6} {:>14.0} {:>14.0}",
+                "{:>9} {:>6} {:>14} {:>14}",
                 size::human_block(cell.shape.block as u64),
                 cell.shape.depth,
-                median(&cell.write_mb_per_s).unwrap_or(0.0),
-                median(&cell.read_mb_per_s).unwrap_or(0.0),
+                figure(median(&cell.write_mb_per_s).unwrap_or(0.0)),
+                figure(median(&cell.read_mb_per_s).unwrap_or(0.0)),
             )?;
         }
         if self.synced.linked.count() > 0 {
@@ -163,10 +164,10 @@ impl Sweep {
             for (name, latency) in all.into_iter().filter(|(_, latency)| latency.count() > 0) {
                 writeln!(
                     out,
-                    "{name:>16}  p50 {:.0} us  p99 {:.0} us  max {:.0} us  ({} samples)",
-                    latency.percentile_us(50.0),
-                    latency.percentile_us(99.0),
-                    latency.max_us(),
+                    "{name:>16}  p50 {}  p99 {}  max {}  ({} samples)",
+                    time(latency.percentile_us(50.0)),
+                    time(latency.percentile_us(99.0)),
+                    time(latency.max_us()),
                     latency.count(),
                 )?;
             }
@@ -183,19 +184,20 @@ impl Sweep {
         writeln!(
             out,
             "{:>9} {:>6} {:>16} {:>10} {:>10} {:>10} {:>10}",
-            "block", "depth", "method", "writes/s", "MB/s", "p50 us", "p99 us"
+            "block", "depth", "method", "writes/s", "MB/s", "p50", "p99"
         )?;
         for ManyCell { many, per_s, latency } in measured() {
             let per_s = median(per_s).unwrap_or(0.0);
             writeln!(
                 out,
-                "{:>9} {:>6} {:>16} {per_s:>10.0} {:>10.1} {:>10.0} {:>10.0}",
+                "{:>9} {:>6} {:>16} {:>10} {:>10} {:>10} {:>10}",
                 size::human_block(many.block as u64),
                 many.depth,
                 many.method.name(),
-                per_s * many.block as f64 / 1e6,
-                latency.percentile_us(50.0),
-                latency.percentile_us(99.0),
+                figure(per_s),
+                figure(per_s * many.block as f64 / 1e6),
+                time(latency.percentile_us(50.0)),
+                time(latency.percentile_us(99.0)),
             )?;
         }
         Ok(())

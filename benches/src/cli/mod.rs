@@ -2,6 +2,7 @@
 
 mod offline;
 mod outputs;
+mod wrap;
 
 use std::error::Error;
 use std::process::ExitCode;
@@ -13,17 +14,18 @@ use corelog::machine::{Resources, Runtime, raise_soft_limits};
 
 use crate::account;
 use crate::args::{
-    Block, CeilingArgs, Cli, Command, CrashArgs, OutputArgs, PlaceArgs, RunArgs, VerifyArgs,
+    Block, CeilingArgs, Cli, Command, CrashArgs, OutputArgs, Percentiles, PlaceArgs, RunArgs,
+    VerifyArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
-use crate::cli::outputs::{Outputs, notify, print};
+use crate::cli::outputs::{Outputs, notify, print, print_error};
 use crate::crash;
 use crate::interrupt::{Interrupt, Slow};
 use crate::live::Live;
 use crate::machine::{Load, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
-use crate::report::{Report, html};
+use crate::report::{Report, warnings};
 use crate::run::kept::{Checked, Kept};
 use crate::run::preset::Preset;
 use crate::run::series::Row;
@@ -45,8 +47,8 @@ const NOTHING: &str = "interrupted before anything was measured";
 pub fn main() -> ExitCode {
     let done = match Cli::parse_with_hints().command {
         Command::Run(args) => match args.preset {
-            Preset::Sweep => run_series(&args, html::sweep::page),
-            Preset::Scale => run_series(&args, html::scale::page),
+            Preset::Sweep => run_series::<run::sweep::Point>(&args),
+            Preset::Scale => run_series::<run::scale::Point>(&args),
             _ => run_engine(&args),
         },
         Command::Ceiling(args) => measure_ceiling(&args),
@@ -64,7 +66,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(code) => code,
         Err(error) => {
-            notify(&error);
+            print_error(&error);
             ExitCode::from(exit_code(error.as_ref()))
         }
     }
@@ -116,11 +118,8 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(after(outcome.ended))
 }
 
-/// Runs a preset that consists of several runs. `page` renders its HTML report.
-fn run_series<R: Row>(
-    args: &RunArgs,
-    page: fn(&[R]) -> String,
-) -> Result<ExitCode, Box<dyn Error>> {
+/// Runs a preset that consists of several runs.
+fn run_series<R: Row>(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
     if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
         let name = args.preset.name();
         return Err(format!("the {name} preset does not support --keep, --hdr or --csv").into());
@@ -132,32 +131,46 @@ fn run_series<R: Row>(
     let quiet = args.place.quiet || outputs.json_to_stdout();
     let say = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
     fit_machine(args.runtime, grid[grid.len() - 1].shards, quiet);
-    if !quiet {
-        warn(&args.place, Load::sample().and_then(Load::warning).as_deref());
-    }
     account::arm();
     let _slow = when_slow(&interrupt);
-    say(&R::heading(&grid[0]))?;
-    let (mut points, mut ended) = (Vec::new(), Ended::Complete);
-    for settings in &mut grid {
-        let mut place = match points.is_empty() {
-            true => take_place(&args.place)?,
-            false => Place::take(args.place.dir.as_deref(), false)?,
-        };
-        warn(&args.place, run::fit_to_disk(settings, &place, &interrupt)?.as_deref());
-        let ran =
-            run::run(&Corelog, settings, &place, &interrupt, &Live::default(), &mut |_, _, _| ());
-        let outcome = with_evidence(ran, &mut place)?;
-        ended = outcome.ended;
-        if ended == Ended::Interrupted {
-            break;
+    let mut place = take_place(&args.place)?;
+    let machine = &Machine { load: Load::sample(), ..Machine::look(place.path()) };
+    say(&format!("{}\n{}", machine.line(), R::heading(&grid[0])))?;
+    let mut points = Vec::new();
+    let mut run_all = || -> Result<Ended, Box<dyn Error>> {
+        for settings in &mut grid {
+            place.clear()?;
+            let fitted = run::fit_to_disk(settings, &place, &interrupt)?;
+            let (started, live) = (SystemTime::now(), Live::default());
+            let ran = run::run(&Corelog, settings, &place, &interrupt, &live, &mut |_, _, _| ());
+            let mut outcome = with_evidence(ran, &mut place)?;
+            if outcome.ended == Ended::Interrupted {
+                return Ok(outcome.ended);
+            }
+            outcome.notes.extend(fitted);
+            if quiet {
+                report_unmeasured(&outcome);
+            }
+            let row = R::new(settings, &outcome);
+            say(&row.to_string())?;
+            let percentiles = Percentiles::default();
+            let report = Report { settings, machine, outcome: &outcome, started, percentiles };
+            let mut point = serde_json::to_value(row)?;
+            for (key, value) in report.conditions() {
+                point[key] = value;
+            }
+            points.push(point);
         }
-        report_unmeasured(&outcome);
-        let point = R::new(settings, &outcome);
-        say(&point.to_string())?;
-        points.push(point);
+        Ok(Ended::Complete)
+    };
+    // The rows that were printed need their warnings even if a later run fails.
+    let ended = run_all();
+    let warnings = warnings::of_series(&points);
+    if !warnings.is_empty() {
+        say(&format!("\n{}", warnings.join("\n")))?;
     }
-    outputs.write_series(&points, page)?;
+    let ended = ended?;
+    outputs.write_series(args.preset, &points)?;
     Ok(after(ended))
 }
 
@@ -166,9 +179,10 @@ fn report_unmeasured(outcome: &run::Outcome) {
     outcome.notes.iter().filter(|note| note.contains(run::NO_APPEND)).for_each(notify);
 }
 
-/// Takes the working directory, and warns if it is not on a disk.
+/// Takes the working directory, reports the files of earlier runs, and warns if it is not on a disk.
 fn take_place(args: &PlaceArgs) -> Result<Place, PlaceError> {
     let place = Place::take(args.dir.as_deref(), args.keep)?;
+    place.leftovers().iter().filter(|_| !args.quiet).for_each(notify);
     warn(args, Mount::of(place.path()).and_then(|mount| mount.memory_warning()).as_deref());
     Ok(place)
 }

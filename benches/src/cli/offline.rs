@@ -8,11 +8,12 @@ use std::process::ExitCode;
 use serde_json::Value;
 
 use crate::args::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
-use crate::cli::outputs::{notify, print, read_json, write};
+use crate::cli::outputs::{check_schema, notify, parse_json, print, print_json, read_json, write};
 use crate::compare::{self, Side};
 use crate::doctor;
 use crate::interrupt::Interrupt;
-use crate::report::html;
+use crate::place::Place;
+use crate::report::{html, summarised};
 use crate::run_error::RunError;
 
 /// A condition holds, or the machine is not fit.
@@ -33,25 +34,28 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
             comparison.warnings.extend(args.json.then_some(warning));
         }
     }
-    print(|out| match args.json {
-        true => writeln!(out, "{:#}", comparison.to_json(&held)),
-        false => comparison.print(&held, out),
-    })?;
+    match args.json {
+        true => print_json(&comparison.to_json(&held))?,
+        false => print(|out| comparison.print(&held, out))?,
+    }
     let fails = held.iter().any(|held| held.holds);
     Ok(if fails { ExitCode::from(EXIT_HOLDS) } else { ExitCode::SUCCESS })
 }
 
 fn side(Files(paths): &Files) -> Result<Side, String> {
-    let runs = paths.iter().map(|path| read_run(path)).collect::<Result<Vec<_>, _>>()?;
+    let runs = paths
+        .iter()
+        .map(|path| check_run(path, parse_json(path)?))
+        .collect::<Result<Vec<_>, _>>()?;
     let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
     Ok(Side { name: names.join(", "), runs })
 }
 
-/// A result of `run`: another command's has none of its figures, and would pass as one without any.
-fn read_run(path: &Path) -> Result<Value, String> {
-    let run = read_json(path)?;
+/// Accepts only a result of `run`. That of another command would look like a run without figures.
+fn check_run(path: &Path, json: Value) -> Result<Value, String> {
+    let run = check_schema(path, json)?;
     match run["phases"].is_array() {
-        true => Ok(run),
+        true => Ok(summarised(run)),
         false => Err(format!("{} is not a result of `run`: it has no phases", path.display())),
     }
 }
@@ -64,10 +68,10 @@ pub(crate) fn moved(args: &MovedArgs) -> Result<ExitCode, Box<dyn Error>> {
     };
     let (a, b) = (read(&args.a)?, read(&args.b)?);
     let moved = compare::moved(&a, &b, args.confidence, args.least / 100.0)?;
-    print(|out| match args.json {
-        true => writeln!(out, "{:#}", moved.to_json()),
-        false => moved.print(out),
-    })?;
+    match args.json {
+        true => print_json(&moved.to_json())?,
+        false => print(|out| moved.print(out))?,
+    }
     Ok(if moved.has_worse() { ExitCode::from(EXIT_HOLDS) } else { ExitCode::SUCCESS })
 }
 
@@ -102,24 +106,37 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
         );
     }
     let interrupt = Interrupt::on_signals()?;
-    let diagnosis = doctor::examine(&args.dir, &interrupt)?;
+    let place = Place::create_in(&args.dir, false)?;
+    place.leftovers().iter().for_each(notify);
+    let diagnosis = doctor::examine(&args.dir, &place, &interrupt);
     interrupt.check().map_err(RunError::from)?;
-    print(|out| match args.json {
-        true => writeln!(out, "{:#}", diagnosis.to_json()),
-        false => diagnosis.print(out),
-    })?;
+    match args.json {
+        true => print_json(&diagnosis.to_json())?,
+        false => print(|out| diagnosis.print(out))?,
+    }
     Ok(if diagnosis.is_fit() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_HOLDS) })
 }
 
 /// `report`.
 pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
-    let run = read_run(&args.result)?;
-    write(&args.html, |out| out.write_all(html::page(&run).as_bytes()))?;
+    let page = match parse_json(&args.result)? {
+        Value::Array(points) => {
+            let preset = html::series::preset(&points).ok_or_else(|| {
+                format!(
+                    "{} contains no results of `run scale` or `run sweep`",
+                    args.result.display()
+                )
+            })?;
+            html::series::page(preset, &points)
+        }
+        json => html::page(&check_run(&args.result, json)?),
+    };
+    write(&args.html, |out| out.write_all(page.as_bytes()))?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// `schema`.
 pub(crate) fn schema(args: &SchemaArgs) -> Result<ExitCode, Box<dyn Error>> {
-    print(|out| writeln!(out, "{:#}", args.of.schema()))?;
+    print_json(&args.of.schema())?;
     Ok(ExitCode::SUCCESS)
 }

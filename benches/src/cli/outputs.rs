@@ -9,9 +9,10 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 
+use super::wrap::wrap;
 use crate::args::OutputArgs;
 use crate::report::{Report, html};
-use crate::run::series::Row;
+use crate::run::preset::Preset;
 
 /// As the name of a file: standard output.
 const STDOUT: &str = "-";
@@ -36,10 +37,7 @@ impl Outputs {
         }
         let json = outputs.json.as_ref().filter(|_| !outputs.json_to_stdout());
         let mut all: Vec<&PathBuf> = json.into_iter().chain(files.into_iter().flatten()).collect();
-        all.iter().try_for_each(|path| {
-            let opened = File::options().append(true).create(true).open(path);
-            opened.map(drop).map_err(|error| cannot_write(path, &error))
-        })?;
+        all.iter().try_for_each(|path| probe(path).map_err(|error| cannot_write(path, &error)))?;
         all.sort();
         match all.windows(2).find(|pair| pair[0] == pair[1]) {
             Some(pair) => Err(format!(
@@ -59,21 +57,17 @@ impl Outputs {
     pub(crate) fn write_json(&self, value: &Value) -> Result<(), String> {
         let Some(path) = &self.json else { return Ok(()) };
         if self.json_to_stdout() {
-            return print(|out| writeln!(out, "{value:#}"))
+            return print_json(value)
                 .map_err(|error| format!("cannot write to standard output: {error}"));
         }
         write(path, |out| writeln!(out, "{value:#}"))
     }
 
     /// Writes the JSON and the page of a series of runs.
-    pub(crate) fn write_series<R: Row>(
-        &self,
-        points: &[R],
-        page: fn(&[R]) -> String,
-    ) -> Result<(), String> {
+    pub(crate) fn write_series(&self, preset: Preset, points: &[Value]) -> Result<(), String> {
         self.write_json(&serde_json::json!(points))?;
         let Some(path) = &self.html else { return Ok(()) };
-        write(path, |out| out.write_all(page(points).as_bytes()))
+        write(path, |out| out.write_all(html::series::page(preset, points).as_bytes()))
     }
 
     /// Writes everything that a run was asked for, JSON first: it has all the others need.
@@ -93,9 +87,28 @@ impl Outputs {
     }
 }
 
-/// Prints to stdout; a reader that went away is no error.
-pub(crate) fn print(tell: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
-    match tell(&mut io::stdout().lock()) {
+/// Checks that `path` can be written. It leaves no empty file, in case the run fails or is killed.
+fn probe(path: &Path) -> io::Result<()> {
+    match File::create_new(path) {
+        Ok(_) => fs::remove_file(path),
+        Err(_) => File::options().append(true).create(true).open(path).map(drop),
+    }
+}
+
+/// Prints text to standard output, with long lines wrapped.
+pub(crate) fn print(render: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
+    let mut text = Vec::new();
+    render(&mut text)?;
+    to_stdout(&wrap(&String::from_utf8_lossy(&text)))
+}
+
+pub(crate) fn print_json(value: &Value) -> io::Result<()> {
+    to_stdout(&format!("{value:#}\n"))
+}
+
+/// A reader that has gone away is not an error.
+fn to_stdout(text: &str) -> io::Result<()> {
+    match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) if error.raw_os_error() == Some(libc::EIO) && stdout_is_device() => Ok(()),
         told => told,
@@ -107,8 +120,13 @@ fn stdout_is_device() -> bool {
     fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_char_device())
 }
 
-/// Writes a line to standard error. Unlike `eprintln!`, it does not panic after a hangup.
+/// Writes a notice to standard error. Unlike `eprintln!`, it does not panic after a hangup.
 pub(crate) fn notify(message: impl Display) {
+    let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}")).as_bytes());
+}
+
+/// Like `notify`, but on one line, so that scripts and log searches get the whole error.
+pub(crate) fn print_error(message: impl Display) {
     let _ = writeln!(io::stderr(), "corelog-bench: {message}");
 }
 
@@ -125,12 +143,23 @@ pub(crate) fn write(
     written.map_err(|error| cannot_write(path, &error))
 }
 
-/// Reads a result that was written by `--json`.
+/// Reads a result that was written by `--json` and has a schema.
 pub(crate) fn read_json(path: &Path) -> Result<Value, String> {
+    check_schema(path, parse_json(path)?)
+}
+
+pub(crate) fn parse_json(path: &Path) -> Result<Value, String> {
     let bytes =
         fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let value: Value = serde_json::from_slice(&bytes)
-        .map_err(|error| format!("{} is not valid JSON: {error}", path.display()))?;
+    serde_json::from_slice(&bytes)
+        .map_err(|error| format!("{} is not valid JSON: {error}", path.display()))
+}
+
+pub(crate) fn check_schema(path: &Path, value: Value) -> Result<Value, String> {
+    if let Some(preset) = value.as_array().and_then(|points| html::series::preset(points)) {
+        let (path, name) = (path.display(), preset.name());
+        return Err(format!("{path} is a result of `run {name}`, which only `report` reads"));
+    }
     let schema = u64::from(crate::report::SCHEMA);
     match value["schema"].as_u64() {
         Some(found) if found == schema => Ok(value),
@@ -172,7 +201,7 @@ mod tests {
             assert!(error.contains(word), "{error}");
         }
         for name in ["a", "b", "c"] {
-            fs::remove_file(place.path().join(name)).unwrap();
+            assert!(!place.path().join(name).exists());
         }
     }
 

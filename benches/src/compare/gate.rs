@@ -3,7 +3,6 @@
 use std::str::FromStr;
 
 use super::{Comparison, Row};
-use crate::stats::significant;
 
 /// The prefix of a condition on the second result's value.
 const VALUE: &str = "value:";
@@ -151,10 +150,7 @@ impl Gate {
             |holds, why| Held { expression: self.text.clone(), key: row.key.clone(), holds, why };
         if self.quantity == Quantity::Value {
             let b = row.b.ok_or_else(missing)?;
-            return Ok(held(
-                self.operator.holds(b, self.limit),
-                format!("B is {}", significant(b)),
-            ));
+            return Ok(held(self.operator.holds(b, self.limit), format!("B is {}", row.format(b))));
         }
         let is_percent = self.quantity == Quantity::Percent;
         let (Some(a), Some(b)) = (row.a, row.b) else { return Err(missing()) };
@@ -171,7 +167,7 @@ impl Gate {
         let is_noise = row.interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
         let change = match is_percent {
             true => format!("{change:+.1} %"),
-            false => format!("{}{}", if change < 0.0 { "" } else { "+" }, significant(change)),
+            false => format!("{}{}", if change < 0.0 { "" } else { "+" }, row.format(change)),
         };
         let why = match (is_beyond, is_noise, row.interval) {
             (true, true, _) => format!("{change}, which is within the noise"),

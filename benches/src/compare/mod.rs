@@ -16,6 +16,7 @@ use crate::account::STEADY_LAPS;
 use crate::report::SCHEMA;
 use crate::stats::including;
 use crate::stats::shift::shift;
+use crate::units::{figure, percent, time};
 
 pub(crate) use environment::Difference;
 pub(crate) use gate::{Gate, Held};
@@ -69,6 +70,15 @@ pub(crate) struct Row {
 }
 
 impl Row {
+    /// Formats a value of this row as the report of a run does.
+    fn format(&self, value: f64) -> String {
+        match self.key.rsplit('.').next() {
+            Some("share") => percent(value),
+            _ if self.key.contains("_us") => time(value),
+            _ => figure(value),
+        }
+    }
+
     /// `b` over `a`.
     pub(crate) fn ratio(&self) -> Option<f64> {
         let ratio = self.b? / self.a?;
@@ -178,7 +188,7 @@ fn disk_changed(rows: &[Row]) -> Option<String> {
         .collect();
     (!changed.is_empty()).then(|| {
         format!(
-            "the raw I/O baseline changed ({}): use the `ratio` rows, which correct for it",
+            "the raw I/O baseline changed ({}): use the `share` rows, which correct for it",
             changed.join(", ")
         )
     })

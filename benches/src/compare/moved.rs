@@ -39,6 +39,13 @@ struct Row {
     verdict: Verdict,
 }
 
+impl Row {
+    /// The change that the text shows: the quotient of the two medians.
+    fn ratio_of_medians(&self) -> Option<f64> {
+        Some(self.b? / self.a?)
+    }
+}
+
 /// What is different.
 #[derive(Debug)]
 pub(crate) struct Moved {
@@ -167,8 +174,9 @@ impl Moved {
                 (_, None, _) => writeln!(out, "new     {}", row.name)?,
                 (Verdict::Better | Verdict::Worse, Some(a), Some(b)) => {
                     write!(out, "{:<7} {}: {a:.3} to {b:.3}", row.verdict.word(), row.name)?;
-                    if let Some((low, high)) = row.interval.map(|found| including(found, b / a)) {
-                        let [change, low, high] = [b / a, low, high].map(percent);
+                    if let Some((found, ratio)) = row.interval.zip(row.ratio_of_medians()) {
+                        let (low, high) = including(found, ratio);
+                        let [change, low, high] = [ratio, low, high].map(percent);
                         write!(out, ", {change:+.1} % ({low:+.1} to {high:+.1})")?;
                     }
                     writeln!(out)?;
@@ -197,6 +205,7 @@ impl Moved {
                 "row": row.name,
                 "a": row.a,
                 "b": row.b,
+                "change_of_medians_percent": row.ratio_of_medians().map(percent),
                 "change_percent": row.change.map(percent),
                 "interval_percent": row.interval.map(|(low, high)| [percent(low), percent(high)]),
                 "verdict": row.verdict.word(),

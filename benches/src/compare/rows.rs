@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::stats::median;
+use crate::stats::{median, share};
 
 /// Relative difference up to which two figures are the same one, rounded.
 const SAME: f64 = 1e-6;
@@ -29,6 +29,8 @@ enum Repeat {
     Total(&'static str),
     /// Engine over ceiling.
     Ratio,
+    /// The share of the raw baseline. The run's share is not a function of the rounds' shares.
+    Share,
 }
 
 /// The value of one side.
@@ -60,9 +62,24 @@ pub(super) fn figures(a: &[Value], b: &[Value]) -> Vec<Figure> {
         ceiling("read_mb_per_s", "poll", false),
         ceiling("sync_write_p50_us", "durable", true),
     ]);
+    figures.extend(names.iter().map(|name| Figure {
+        key: share_key(name),
+        lower_is_better: false,
+        phase: (*name).to_owned(),
+        repeat: Repeat::Share,
+    }));
     let has = |figure: &Figure, runs: &[Value]| runs.iter().any(|run| figure.value(run).is_some());
     figures.retain(|figure| has(figure, a) || has(figure, b));
     figures
+}
+
+/// The key of a phase's share of the raw baseline.
+pub(super) fn share_key(phase: &str) -> String {
+    format!("{phase}.summary.raw.share")
+}
+
+fn is_time(phase: &str) -> bool {
+    matches!(phase, "durable" | "open_clean" | "open_killed")
 }
 
 fn ceiling(key: &str, phase: &str, lower_is_better: bool) -> Figure {
@@ -85,7 +102,6 @@ fn of_phase(name: &str) -> Vec<Figure> {
         figure(format!("{name}.latency_us.{key}"), true, Repeat::Percentile(key))
     };
     let ratio = if name == "durable" { "durable_p50" } else { name };
-    let is_time = matches!(name, "durable" | "open_clean" | "open_killed");
     vec![
         figure(format!("{name}.mb_per_s"), false, Repeat::Median("mb_per_s")),
         figure(format!("{name}.messages_per_s"), false, Repeat::Median("messages_per_s")),
@@ -95,7 +111,7 @@ fn of_phase(name: &str) -> Vec<Figure> {
         latency("p999"),
         latency("max"),
         figure(format!("{name}.usage.cpu_s_per_gb"), true, Repeat::Total("cpu_s_per_gb")),
-        figure(format!("ratio.{ratio}"), is_time, Repeat::Ratio),
+        figure(format!("ratio.{ratio}"), is_time(name), Repeat::Ratio),
     ]
 }
 
@@ -133,6 +149,11 @@ impl Figure {
         let one = |round: &Value| match self.repeat {
             Repeat::Median(key) | Repeat::Total(key) => round[key].as_f64(),
             Repeat::Percentile(key) => round["latency_us"][key].as_f64(),
+            Repeat::Share => Some(share(
+                round["engine"].as_f64()?,
+                round["ceiling"].as_f64()?,
+                is_time(&self.phase),
+            )),
             Repeat::Ratio => Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?),
         };
         rounds.filter_map(one).filter(|value| value.is_finite()).collect()
@@ -141,6 +162,7 @@ impl Figure {
     fn may_give(&self, rounds: &[f64], value: f64) -> bool {
         let is_near = |a: f64, b: f64| (a - b).abs() <= SAME * a.abs().max(b.abs());
         match self.repeat {
+            Repeat::Share => true,
             Repeat::Median(_) | Repeat::Ratio => {
                 median(rounds).is_some_and(|median| is_near(median, value))
             }

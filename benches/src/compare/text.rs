@@ -4,8 +4,8 @@ use std::io::{self, Write};
 
 use serde_json::Value;
 
+use super::rows::share_key;
 use super::{Comparison, Held, Row};
-use crate::stats::significant;
 
 /// Differences of the environment that are listed; more are counted.
 const DIFFERENCES_SHOWN: usize = 12;
@@ -41,20 +41,30 @@ impl Comparison {
             "\n{:<width$} {:>13} {:>13} {:>10}   {:<20} verdict",
             "", "A", "B", "change", "interval"
         )?;
-        for row in &self.rows {
+        let shown = || self.rows.iter().filter(|row| self.shows(row, gates));
+        for row in shown() {
             print_row(out, row, width)?;
         }
-        writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;
+        if shown().any(|row| row.key.starts_with("ratio.")) {
+            writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;
+        }
         for held in gates {
             let verb = if held.holds { "FAIL" } else { "pass" };
             writeln!(out, "\n{verb}  {}  ({}: {})", held.expression, held.key, held.why)?;
         }
         Ok(())
     }
+
+    /// A phase's share replaces its `ratio`, which no report shows, unless a condition names that.
+    fn shows(&self, row: &Row, gates: &[Held]) -> bool {
+        let Some(phase) = row.key.strip_prefix("ratio.") else { return true };
+        let share = share_key(phase.trim_end_matches("_p50"));
+        gates.iter().any(|held| held.key == row.key) || self.rows.iter().all(|row| row.key != share)
+    }
 }
 
 fn print_row(out: &mut dyn Write, row: &Row, width: usize) -> io::Result<()> {
-    let figure = |value: Option<f64>| value.map_or("not run".to_owned(), significant);
+    let figure = |value: Option<f64>| value.map_or("not run".to_owned(), |value| row.format(value));
     let change = row.change_percent().map_or(String::new(), |change| format!("{change:+.1} %"));
     let interval = row.interval.map_or(String::new(), |(low, high)| {
         format!("{:+.1} % to {:+.1} %", (low - 1.0) * 100.0, (high - 1.0) * 100.0)

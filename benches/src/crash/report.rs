@@ -8,6 +8,7 @@ use super::Outcome;
 use crate::report::{SCHEMA, ended_name, percentiles, program};
 use crate::run::{Ended, Settings};
 use crate::size;
+use crate::units::time;
 
 impl Outcome {
     /// For people.
@@ -27,11 +28,11 @@ impl Outcome {
         }
         writeln!(
             out,
-            "{} messages ({}) read back and verified; startup p50 {:.1} ms, max {:.1} ms",
+            "{} messages ({}) read back and verified; startup p50 {}, max {}",
             self.messages,
             size::human(self.bytes),
-            self.opening.percentile_us(50.0) / 1e3,
-            self.opening.max_us() / 1e3,
+            time(self.opening.percentile_us(50.0)),
+            time(self.opening.max_us()),
         )
     }
 

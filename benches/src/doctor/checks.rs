@@ -4,6 +4,7 @@ use super::trial::Ring;
 use super::{Check, Facts, Standing};
 use crate::machine::{Limit, Load, Machine};
 use crate::size::{human, human_block};
+use crate::units::time;
 
 /// Locked memory below which the glommio runtime does not start. The ring runtime still does.
 const MEMLOCK_MIN: u64 = 512 * 1024;
@@ -225,7 +226,8 @@ fn write_cache(facts: &Facts) -> Check {
         None => "FUA unknown",
     };
     let found = format!(
-        "4 KiB durable in {synced_p50_us:.0} us; write cache {}, {fua_words}",
+        "4 KiB durable in {}; write cache {}, {fua_words}",
+        time(synced_p50_us),
         cache.unwrap_or("unknown")
     );
     if synced_p50_us < SYNC_SUSPICIOUS_US {
@@ -247,7 +249,7 @@ fn sync_methods(facts: &Facts) -> Check {
     let (name, mut medians) = ("sync methods", Vec::new());
     for (method, median_us) in &facts.trial.sync_methods {
         match median_us {
-            Ok(us) => medians.push(format!("{} {us:.0} us", method.name())),
+            Ok(us) => medians.push(format!("{} {}", method.name(), time(*us))),
             Err(error) => {
                 return check(
                     name,

@@ -8,13 +8,12 @@ mod trial;
 
 use std::io::{self, Write};
 use std::path::Path;
-use std::process;
 
 use serde_json::{Value, json};
 
 use crate::interrupt::Interrupt;
 use crate::machine::{Load, Machine};
-use crate::place::{Place, PlaceError};
+use crate::place::Place;
 use crate::report::SCHEMA;
 
 use checks::checks;
@@ -71,16 +70,13 @@ pub(crate) struct Diagnosis {
     machine: Machine,
 }
 
-/// Looks at the machine, and tries out a directory of its own in `dir`, which must exist. Nothing
-/// stays there.
-pub(crate) fn examine(dir: &Path, interrupt: &Interrupt) -> Result<Diagnosis, PlaceError> {
-    let own = dir.join(format!("corelog-doctor-{}", process::id()));
-    let place = Place::take(Some(&own), false)?;
+/// Examines the machine, and tests the disk of `dir` in `place`, a temporary directory inside it.
+pub(crate) fn examine(dir: &Path, place: &Place, interrupt: &Interrupt) -> Diagnosis {
     let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
-    let trial = Trial::run(&place, interrupt);
+    let trial = Trial::run(place, interrupt);
     let facts = Facts { machine, trial, lacks_fallocate: place.lacks_fallocate() };
     let checks = checks(&facts);
-    Ok(Diagnosis { dir: dir.display().to_string(), checks, machine: facts.machine })
+    Diagnosis { dir: dir.display().to_string(), checks, machine: facts.machine }
 }
 
 impl Diagnosis {

@@ -79,7 +79,7 @@ fn a_fit_machine_is_fit_without_a_word_of_advice() {
 #[test]
 fn sync_methods_are_shown_side_by_side() {
     let found = &judged(&fit())["sync methods"].found;
-    assert_eq!(found, "a durable append: dsync 4000 us, write+fdatasync 4100 us, thread 300 us");
+    assert_eq!(found, "a durable append: dsync 4 ms, write+fdatasync 4.10 ms, thread 300 us");
 }
 
 #[test]
@@ -208,7 +208,9 @@ fn the_disk_of_the_build_is_tried_and_left_as_it_was() {
     let place = crate::place::tests::test_dir("doctor");
     let names = || std::fs::read_dir(place.path()).unwrap().count();
     let before = names();
-    let diagnosis = examine(place.path(), &Interrupt::default()).unwrap();
+    let own = Place::create_in(place.path(), false).unwrap();
+    let diagnosis = examine(place.path(), &own, &Interrupt::default());
+    drop(own);
     let runtimes = ["runtime ring", "runtime glommio"];
     for name in
         ["io_uring", "io_uring operations", "O_DIRECT", "engine"].into_iter().chain(runtimes)

@@ -112,6 +112,7 @@ fn measure<O: HasOptions>(
     obey(options);
     let interrupt = Interrupt::on_signals()?;
     let place = Place::take(Some(options.dir.as_deref().unwrap_or(default)), false)?;
+    place.leftovers().iter().for_each(|notice| eprintln!("{name}: {notice}"));
     let machine = Machine::look(place.path());
     let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone());
     let run = Run { options, place, ceiling, interrupt, name };

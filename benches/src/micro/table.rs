@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::Cpu;
 use crate::stats::{including, median, median_interval};
+use crate::units::{figure, quantity, time};
 
 /// What a row's figures count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -186,23 +187,25 @@ impl Row {
     fn told(&self, values: &[f64]) -> String {
         let Some(middle) = median(values) else { return String::new() };
         match self.unit {
-            Unit::MbPerS => format!("{} MB/s", thousands(middle)),
-            Unit::PerS => format!("{} /s", thousands(middle)),
-            Unit::Us if middle >= 100.0 => format!("{} us", thousands(middle)),
-            Unit::Us => format!("{middle:.1} us"),
-            Unit::Ms if middle >= 100.0 => format!("{} ms", thousands(middle)),
-            Unit::Ms => format!("{middle:.1} ms"),
-            Unit::Mib => format!("{} MiB", thousands(middle)),
+            Unit::MbPerS => format!("{} MB/s", figure(middle)),
+            Unit::PerS => format!("{} /s", figure(middle)),
+            Unit::Us => time(middle),
+            Unit::Ms => quantity(middle, "ms"),
+            Unit::Mib => format!("{} MiB", figure(middle)),
             Unit::Number => format!("{middle:.2}"),
         }
     }
 
+    /// The ratio that the table shows.
+    fn ratio_of_medians(&self) -> Option<f64> {
+        let engine = median(&self.each(|sample| Some(sample.engine)))?;
+        let beside = median(&self.each(|sample| sample.beside))?;
+        (self.ratio != Ratio::None).then_some(engine / beside)
+    }
+
     fn told_ratio(&self) -> String {
         let ratios = self.ratios();
-        let engine = median(&self.each(|sample| Some(sample.engine)));
-        let beside = median(&self.each(|sample| sample.beside)).filter(|_| !ratios.is_empty());
-        let (Some(engine), Some(beside)) = (engine, beside) else { return String::new() };
-        let middle = engine / beside;
+        let Some(middle) = self.ratio_of_medians() else { return String::new() };
         let told = |ratio: f64| match self.ratio {
             Ratio::Percent => format!("{:.0}", ratio * 100.0),
             _ => format!("{ratio:.2}"),
@@ -234,6 +237,7 @@ impl Row {
             "engine": median(&self.each(|sample| Some(sample.engine))),
             "beside": median(&self.each(|sample| sample.beside)),
             "beside_what": self.beside,
+            "ratio_of_medians": self.ratio_of_medians(),
             "ratio": median(&ratios),
             "ratio_interval": median_interval(&ratios).map(|(low, high)| [low, high]),
             "reach": self.reach,
@@ -245,19 +249,6 @@ impl Row {
             },
         })
     }
-}
-
-/// A whole number with commas: `12,345`.
-fn thousands(value: f64) -> String {
-    let digits = format!("{value:.0}");
-    let mut told = String::new();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            told.push(',');
-        }
-        told.push(digit);
-    }
-    told
 }
 
 #[cfg(test)]
@@ -290,7 +281,7 @@ mod tests {
         let row =
             "| one | 1,004 MB/s | 2,007 MB/s (ring) | 50 % (50 to 50) | 90 % | 75 % | 150 % |";
         assert!(text.contains(row), "{text}");
-        assert!(text.contains("| other | 9.5 us |  |  |  |  |  |"), "{text}");
+        assert!(text.contains("| other | 9.50 us |  |  |  |  |  |"), "{text}");
     }
 
     #[test]
@@ -298,12 +289,7 @@ mod tests {
         let json = table().to_json();
         assert_eq!(json["rows"][0]["rounds"]["engine"].as_array().unwrap().len(), 6);
         assert_eq!(json["rows"][0]["ratio"], 0.5);
+        assert_eq!(json["rows"][0]["ratio_of_medians"], 0.5);
         assert!(json["rows"][1]["ratio"].is_null());
-    }
-
-    #[test]
-    fn numbers_have_commas() {
-        assert_eq!(thousands(999.4), "999");
-        assert_eq!(thousands(1_234_567.0), "1,234,567");
     }
 }

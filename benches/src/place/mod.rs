@@ -3,13 +3,13 @@
 //! A benchmark that is pointed at the wrong directory must not hurt it: DIR has to be absent, empty
 //! or marked by an earlier run, and only entries with our names are ever removed from it.
 
+mod leftovers;
 mod removal;
 
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock, fstatvfs};
 
@@ -20,6 +20,10 @@ const MARKER: &str = "corelog-bench.marker";
 
 /// What it holds.
 const MARKER_TEXT: &str = "This directory belongs to corelog-bench, which removes what it finds.\n";
+
+/// Follows `MARKER_TEXT` unless the files are to be kept. In an unlocked marker, it shows that the
+/// run was killed.
+const TEMPORARY_TEXT: &str = "The files are temporary.\n";
 
 /// Directories that a file system creates itself; a mount point with only these is empty.
 const OF_FILE_SYSTEM: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
@@ -32,25 +36,21 @@ pub struct Place {
     marker: File,
     made_directory: bool,
     keep: bool,
+    leftovers: Vec<String>,
 }
 
 impl Place {
     /// Takes `dir`, or a fresh directory under the working directory when None.
     pub fn take(dir: Option<&Path>, keep: bool) -> Result<Place, PlaceError> {
-        let Some(dir) = dir else {
-            let name = fresh_name();
-            let path = std::path::absolute(&name)
-                .map_err(|source| PlaceError::new(Path::new(&name), Why::Make(source)))?;
-            fs::create_dir(&path).map_err(|source| PlaceError::new(&path, Why::Make(source)))?;
-            return mark(path, true, keep);
-        };
+        let Some(dir) = dir else { return Place::create_in(Path::new("."), keep) };
         let path =
             std::path::absolute(dir).map_err(|source| PlaceError::new(dir, Why::Make(source)))?;
+        let mut leftovers = leftovers::clean(dir);
         let made_directory = match fs::read_dir(&path) {
             Ok(mut entries) => {
                 let is_empty =
                     entries.all(|entry| entry.is_ok_and(|entry| is_of_file_system(&entry)));
-                if !is_empty && !is_marked(&path) {
+                if !is_empty && read_marker(&path).is_none() {
                     return Err(PlaceError::new(&path, Why::NotOurs));
                 }
                 false
@@ -62,16 +62,54 @@ impl Place {
             }
             Err(source) => return Err(PlaceError::new(&path, Why::Look(source))),
         };
-        let place = mark(path, made_directory, keep)?;
-        place.remove_ours().map_err(|source| PlaceError::new(place.path(), Why::Clean(source)))?;
-        Ok(place)
+        if read_marker(&path).is_some() {
+            leftovers.push(format!("removed the files of an earlier run from {}", dir.display()));
+        }
+        mark(path, made_directory, keep)?.begin(leftovers)
+    }
+
+    /// Takes a new directory in `parent`, after removing those that killed runs left there.
+    pub(crate) fn create_in(parent: &Path, keep: bool) -> Result<Place, PlaceError> {
+        let leftovers = leftovers::clean(parent);
+        let dir = parent.join(leftovers::fresh_name());
+        let path =
+            std::path::absolute(&dir).map_err(|source| PlaceError::new(&dir, Why::Make(source)))?;
+        fs::create_dir(&path).map_err(|source| PlaceError::new(&path, Why::Make(source)))?;
+        mark(path, true, keep)?.begin(leftovers)
+    }
+
+    fn begin(mut self, leftovers: Vec<String>) -> Result<Place, PlaceError> {
+        self.leftovers = leftovers;
+        self.clear()?;
+        self.record_keep().map_err(|source| PlaceError::new(&self.path, Why::Make(source)))?;
+        Ok(self)
+    }
+
+    /// Records in the marker whether a later run may remove the files.
+    fn record_keep(&mut self) -> io::Result<()> {
+        self.marker.set_len(MARKER_TEXT.len() as u64)?;
+        if self.keep {
+            self.marker.sync_data()
+        } else {
+            self.marker.write_all(TEMPORARY_TEXT.as_bytes())
+        }
+    }
+
+    /// Notices about the files of earlier runs that were found or removed.
+    pub(crate) fn leftovers(&self) -> &[String] {
+        &self.leftovers
+    }
+
+    /// Removes the data of all rounds and baselines.
+    pub(crate) fn clear(&self) -> Result<(), PlaceError> {
+        remove_ours(&self.path).map_err(|source| PlaceError::new(&self.path, Why::Clean(source)))
     }
 
     /// Takes a directory that an earlier run kept, and leaves everything in it as it is.
     pub fn revisit(dir: &Path) -> Result<Place, PlaceError> {
         let path =
             std::path::absolute(dir).map_err(|source| PlaceError::new(dir, Why::Look(source)))?;
-        if !is_marked(&path) {
+        if read_marker(&path).is_none() {
             return Err(PlaceError::new(&path, Why::NotKept));
         }
         mark(path, false, true)
@@ -97,6 +135,9 @@ impl Place {
     /// Keeps the files after all: bytes in them are wrong, and somebody will want to look.
     pub fn keep_evidence(&mut self) {
         self.keep = true;
+        if let Err(error) = self.record_keep() {
+            eprintln!("corelog-bench: the next run may remove {}: {error}", self.path.display());
+        }
     }
 
     /// The probe's directory, made on first use.
@@ -150,17 +191,6 @@ impl Place {
     pub(crate) fn lacks_fallocate(&self) -> bool {
         fallocate(&self.marker, FallocateFlags::empty(), 0, 1) == Err(rustix::io::Errno::OPNOTSUPP)
     }
-
-    fn remove_ours(&self) -> io::Result<()> {
-        for entry in fs::read_dir(&self.path)? {
-            let entry = entry?;
-            // `file_type` does not follow links, and neither does `remove_tree`.
-            if entry.file_name().to_str().is_some_and(is_ours) && entry.file_type()?.is_dir() {
-                remove_tree(&entry.path())?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Drop for Place {
@@ -168,14 +198,30 @@ impl Drop for Place {
         if self.keep {
             return;
         }
-        let cleaned = self.remove_ours().and_then(|()| fs::remove_file(self.path.join(MARKER)));
-        if let Err(error) = cleaned {
+        if let Err(error) = vacate(&self.path) {
             eprintln!("corelog-bench: cannot clean up {}: {error}", self.path.display());
         } else if self.made_directory {
             // Not empty when somebody put something beside our files: theirs, so it stays.
             let _ = fs::remove_dir(&self.path);
         }
     }
+}
+
+fn remove_ours(path: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        // `file_type` does not follow links, and neither does `remove_tree`.
+        if entry.file_name().to_str().is_some_and(is_ours) && entry.file_type()?.is_dir() {
+            remove_tree(&entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the marker last, so that a later run can finish an interrupted removal.
+fn vacate(path: &Path) -> io::Result<()> {
+    remove_ours(path)?;
+    fs::remove_file(path.join(MARKER))
 }
 
 fn mark(path: PathBuf, made_directory: bool, keep: bool) -> Result<Place, PlaceError> {
@@ -193,7 +239,7 @@ fn mark(path: PathBuf, made_directory: bool, keep: bool) -> Result<Place, PlaceE
     if marker.metadata().map_err(failed)?.len() == 0 {
         marker.write_all(MARKER_TEXT.as_bytes()).map_err(failed)?;
     }
-    Ok(Place { path, marker, made_directory, keep })
+    Ok(Place { path, marker, made_directory, keep, leftovers: Vec::new() })
 }
 
 /// True for the name of a directory that a run creates.
@@ -207,17 +253,24 @@ fn is_of_file_system(entry: &fs::DirEntry) -> bool {
         && entry.file_type().is_ok_and(|kind| kind.is_dir())
 }
 
-fn is_marked(path: &Path) -> bool {
-    let Ok(file) = File::open(path.join(MARKER)) else { return false };
-    let mut text = String::new();
-    let read = file.take(MARKER_TEXT.len() as u64 + 1).read_to_string(&mut text);
-    read.is_ok() && text == MARKER_TEXT
+/// What a marker records about the files next to it.
+enum Files {
+    Temporary,
+    /// Releases before 0.1.4 mark all their files like this.
+    Kept,
 }
 
-/// A name that no other run uses: process and time.
-fn fresh_name() -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    format!("corelog-bench-{}-{}.tmp", std::process::id(), now.as_nanos())
+/// None if `dir` has no valid marker.
+fn read_marker(dir: &Path) -> Option<Files> {
+    let path = dir.join(MARKER);
+    fs::symlink_metadata(&path).ok().filter(fs::Metadata::is_file)?;
+    let (mut text, longest) = (String::new(), MARKER_TEXT.len() + TEMPORARY_TEXT.len());
+    File::open(path).ok()?.take(longest as u64 + 1).read_to_string(&mut text).ok()?;
+    match text.strip_prefix(MARKER_TEXT)? {
+        "" => Some(Files::Kept),
+        TEMPORARY_TEXT => Some(Files::Temporary),
+        _ => None,
+    }
 }
 
 /// The directory cannot be worked in.
@@ -384,6 +437,18 @@ pub(crate) mod tests {
         assert!(!place.round_dir(3).exists());
         drop(place);
         assert_eq!(names(&path), ["round-results", "round-table.txt"]);
+    }
+
+    #[test]
+    fn evidence_survives_the_next_run() {
+        let parent = outside("place-evidence");
+        let mut place = Place::create_in(&parent, false).unwrap();
+        work_in(&place);
+        place.keep_evidence();
+        let evidence = place.round_dir(3);
+        drop(place);
+        Place::create_in(&parent, false).unwrap();
+        assert!(evidence.exists());
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::machine::{Load, Mount};
 use crate::results::{Figure, PHASE_MIN, Pacing, Phase, Slot};
 use crate::run::Ended;
 use crate::stats::{mb_per_s, median};
+use crate::units::{figure, time};
 
 /// How far half of the rounds' ceilings may lie from their median, as a share of it.
 const CEILING_SPREAD: f64 = 0.3;
@@ -30,6 +31,7 @@ impl Report<'_> {
         let mut doubts = Vec::new();
         doubts.extend(self.machine.file_system.as_ref().and_then(Mount::memory_warning));
         doubts.extend(self.machine.load.and_then(Load::warning));
+        doubts.extend(self.shared_cpus());
         // Rounds share --total, so more rounds alone are shorter rounds.
         let (length, more_rounds) = match self.settings.duration {
             Some(duration) if self.ran_out_of_space(duration) => ("the free space", "--rounds"),
@@ -48,6 +50,16 @@ impl Report<'_> {
         doubts.extend(self.outcome.phases.iter().filter_map(|phase| few_laps(phase, length)));
         doubts.extend(self.journal_unused());
         doubts
+    }
+
+    fn shared_cpus(&self) -> Option<String> {
+        let (shards, cpus) = (self.settings.shards, self.machine.cpu.cpus?);
+        (u64::from(shards) > cpus).then(|| {
+            format!(
+                "There are more shards ({shards}) than CPUs ({cpus}), so shards wait for each \
+                 other. Lower --shards."
+            )
+        })
     }
 
     fn ran_out_of_space(&self, duration: Duration) -> bool {
@@ -74,8 +86,8 @@ impl Report<'_> {
         let (shortest, name) = rounds.min()?;
         (shortest < PHASE_MIN).then(|| {
             format!(
-                "A round of {name} took {:.1} ms: too short for reliable MB/s. Raise {length}.",
-                shortest.as_secs_f64() * 1e3,
+                "A round of {name} took {}: too short for reliable MB/s. Raise {length}.",
+                time(shortest.as_nanos() as f64 / 1e3),
             )
         })
     }
@@ -105,10 +117,10 @@ fn few_laps(phase: &Phase, length: &str) -> Option<String> {
     let length = if phase.name == "append" { length } else { "--durable-time" };
     (journal.laps < STEADY_LAPS).then(|| {
         format!(
-            "A round of {} made {:.1} laps of the journal: with fewer than {STEADY_LAPS}, the \
+            "A round of {} made {} laps of the journal: with fewer than {STEADY_LAPS}, the \
              result omits much of the cost of draining. Raise {length} or lower --journal-bytes.",
             phase.name,
-            (journal.laps * 10.0).floor() / 10.0,
+            figure(journal.laps),
         )
     })
 }

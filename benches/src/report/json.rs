@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Map, Value, json};
 
 use super::curve::{percentiles, points};
-use super::{Report, SCHEMA};
+use super::{Report, SCHEMA, summarised};
 use crate::account::Used;
 use crate::ceiling::sweep::granted_json;
 use crate::results::{INTERVAL, Pacing, Phase, PhaseRound, Series};
@@ -14,8 +14,8 @@ use crate::run::Ended;
 use crate::stats::{mb_per_s, median};
 
 impl Report<'_> {
-    /// The report for scripts.
-    pub(crate) fn to_json(&self) -> Value {
+    /// The keys that describe where and how the run took place, and its warnings.
+    pub(crate) fn conditions(&self) -> Map<String, Value> {
         let Report { settings, machine, outcome, started, .. } = self;
         let mut json = Map::new();
         let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
@@ -28,6 +28,13 @@ impl Report<'_> {
         put("ended", json!(ended_name(outcome.ended)));
         put("notes", json!(outcome.notes));
         put("doubts", json!(self.doubts()));
+        json
+    }
+
+    /// The report for scripts.
+    pub(crate) fn to_json(&self) -> Value {
+        let (outcome, mut json) = (self.outcome, self.conditions());
+        let mut put = |key: &str, value: Value| json.insert(key.to_owned(), value);
         let names: Vec<_> = outcome.phases.iter().map(|phase| phase.name).collect();
         put("phases", json!(names));
         // Scripts rely on these three, also where the workload does not have them.
@@ -44,7 +51,7 @@ impl Report<'_> {
         put("ratio_interval_95", self.of_phases(|phase| interval_json(phase.ratio_interval())));
         let rounds = 0..outcome.rounds as usize;
         put("rounds", rounds.map(|number| self.pairs_json(number)).collect());
-        Value::Object(json)
+        summarised(Value::Object(json))
     }
 
     /// A value for each phase; for the latency of durable appends the key names the percentile.

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::Report;
 use crate::account::Used;
 use crate::results::{Pacing, Phase};
+use crate::units::percent;
 
 /// A resource counts as the limit from this share on.
 const SATURATED: f64 = 0.8;
@@ -71,7 +72,7 @@ impl Utilisation {
 
     pub(super) fn words(&self) -> String {
         let known = |(name, share): (&str, Option<f64>)| {
-            share.map(|share| format!("{name} {:.0} %", share * 100.0))
+            share.map(|share| format!("{name} {}", percent(share)))
         };
         let shares: Vec<_> = self.shares().into_iter().filter_map(known).collect();
         let limit = self.limit().unwrap_or("cannot tell");

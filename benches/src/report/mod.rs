@@ -1,9 +1,8 @@
 //! What a run says: a few lines for people, and files for scripts, tools and browsers.
 //!
-//! Units stand in the names. A ratio is engine over ceiling, per round, and then the median of the
-//! rounds; percentiles come from merged histograms. What was not measured is null, and what an
-//! answer promised (written, durable) stands beside the figure. The page for browsers is made of
-//! the JSON, so that it shows nothing that scripts cannot have.
+//! JSON keys include their units, and a value that was not measured is null. Percentiles come from
+//! merged histograms, and the main figures of every report come from `summary`. The HTML page is
+//! rendered from the JSON, so it shows nothing that scripts cannot read.
 
 mod csv;
 mod curve;
@@ -13,12 +12,15 @@ pub(crate) mod html;
 mod json;
 mod limit;
 pub(crate) mod schema;
+mod summary;
 mod text;
+pub(crate) mod warnings;
 
 use std::time::SystemTime;
 
 pub(crate) use curve::percentiles;
 pub(crate) use json::{ended_name, program};
+pub(crate) use summary::summarised;
 
 use crate::args::Percentiles;
 use crate::machine::Machine;

@@ -111,7 +111,8 @@ fn the_json_is_the_golden_one() {
     json["program"]["commit"].take();
     json["machine"]["architecture"].take();
     let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
-    assert_eq!(json, golden, "\n{json:#}");
+    // The file also serves as a result of an older release. The golden text checks the summaries.
+    assert_eq!(json, summarised(golden), "\n{json:#}");
 }
 
 #[test]
@@ -225,7 +226,7 @@ fn phases_that_are_too_short_are_doubted() {
         assert_eq!(json["doubts"].as_array().unwrap().len(), text.matches("too short").count());
         text
     };
-    let words = "of poll took 49.0 ms: too short for reliable MB/s. Raise --total.\n";
+    let words = "of poll took 49 ms: too short for reliable MB/s. Raise --total.\n";
     assert!(doubt(49).ends_with(words));
     assert!(!doubt(50).contains("too short"));
 }

@@ -3,13 +3,14 @@
 use std::io::{self, Write};
 
 use super::Report;
+use super::summary::{Share, Summary};
 use crate::account::Used;
 use crate::ceiling::sweep::{describe, write_fio_hint};
 use crate::latency::Latency;
 use crate::results::{Figure, Phase};
 use crate::run::Ended;
 use crate::size;
-use crate::stats::{including, significant};
+use crate::units::{figure, percent, quantity, time};
 
 impl Report<'_> {
     /// The report for people.
@@ -42,8 +43,9 @@ impl Report<'_> {
             writeln!(out, "matched baseline: files {files}, {work}")?;
         }
         writeln!(out)?;
+        let json = self.to_json();
         for phase in &outcome.phases {
-            self.print_phase(out, phase)?;
+            self.print_phase(out, phase, &Summary::of(&json, phase.name))?;
         }
         for note in outcome.notes.iter().chain(&self.doubts()) {
             writeln!(out, "\n{note}")?;
@@ -51,50 +53,30 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn print_phase(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
+    fn print_phase(&self, out: &mut dyn Write, phase: &Phase, summary: &Summary) -> io::Result<()> {
         let name = phase.name;
-        let Some(engine) = phase.engine() else {
+        let Some(engine) = summary.engine else {
             return writeln!(out, "{name:<8} not run");
         };
-        let unit = phase.figure.unit();
-        write!(out, "{name:<8} {} {unit}, ", significant(engine))?;
-        if let Some(ceiling) = phase.ceiling_figure() {
-            let (ratio, interval) = (engine / ceiling, phase.ratio_interval());
-            let raw =
-                format!("raw ({}: {} {unit})", self.ceiling_words(phase), significant(ceiling));
-            if phase.figure.lower_is_better() {
-                let interval = interval_words(interval, ratio, significant);
-                let (times, share) = (significant(ratio), percent(ratio.recip()));
-                writeln!(out, "{times} x {raw}{interval}; {share} of raw")?;
-            } else {
-                let interval = interval_words(interval, ratio, percent);
-                writeln!(out, "{} of {raw}{interval}", percent(ratio))?;
-            }
-        } else {
-            writeln!(out, "raw I/O baseline not measured")?;
+        let value = |value| quantity(value, phase.figure.unit());
+        let compared = |share: &Share, baseline: &str, method: &str| {
+            let interval = share.interval_95.map_or(String::new(), |(low, high)| {
+                format!(", 95 % interval {} to {}", percent(low), percent(high))
+            });
+            let (fraction, value) = (percent(share.fraction), value(share.baseline));
+            format!("{fraction} of {baseline} ({method}{value}){interval}")
+        };
+        let raw = match &summary.raw {
+            Some(raw) => compared(raw, "raw", &format!("{}: ", self.ceiling_words(phase))),
+            None => "raw I/O baseline not measured".to_owned(),
+        };
+        writeln!(out, "{name:<8} {}, {raw}", value(engine))?;
+        if let Some(matched) = &summary.matched {
+            writeln!(out, "{:<8} {}", "", compared(matched, "matched", ""))?;
         }
-        if let Some(matched) = phase.matched() {
-            let ratio = engine / matched.mb_per_s;
-            writeln!(
-                out,
-                "{:<8} {} of matched ({} MB/s){}",
-                "",
-                percent(ratio),
-                significant(matched.mb_per_s),
-                interval_words(matched.ratio_interval_95, ratio, percent)
-            )?;
-        }
-        if let Some(synced) = phase.with_sync() {
-            let ratio = synced.mb_per_s / synced.ceiling_mb_per_s;
-            writeln!(
-                out,
-                "{:<8} with the final sync {} MB/s, {} of raw with its sync ({} MB/s){}",
-                "",
-                significant(synced.mb_per_s),
-                percent(ratio),
-                significant(synced.ceiling_mb_per_s),
-                interval_words(synced.ratio_interval_95, ratio, percent)
-            )?;
+        if let Some(synced) = &summary.with_sync {
+            let raw = compared(synced, "raw with its sync", "");
+            writeln!(out, "{:<8} with the final sync {}, {raw}", "", value(synced.engine))?;
         }
         self.print_latency(out, phase)?;
         print_usage(out, phase)?;
@@ -105,7 +87,7 @@ impl Report<'_> {
     fn print_limit(&self, out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         let used = Used::merged(phase.rounds.iter().map(|round| &round.used));
         let operations = match used.and_then(|used| used.device_operations_per_s()) {
-            Some(rate) => format!("{rate:.0} device operations/s"),
+            Some(rate) => format!("{} device operations/s", figure(rate)),
             None => "no device counters".to_owned(),
         };
         writeln!(out, "{:<8} {operations}; {}", "", self.utilisation(phase).words())
@@ -146,20 +128,20 @@ fn print_usage(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
     if let (Some(percent), Some(cpu)) = (used.cpu_percent(), used.cpu()) {
         let operations = phase.service().count().max(1);
         let cost = match used.cpu_s_per_gb(phase.bytes()) {
-            Some(per_gb) if phase.figure == Figure::MbPerS => format!("{per_gb:.2} s/GB"),
-            _ => format!("{:.0} us per operation", cpu.as_secs_f64() * 1e6 / operations as f64),
+            Some(per_gb) if phase.figure == Figure::MbPerS => format!("{} s/GB", figure(per_gb)),
+            _ => format!("{} per operation", time(cpu.as_secs_f64() * 1e6 / operations as f64)),
         };
-        words.push(format!("CPU {percent:.0} % of a core, {cost}"));
+        words.push(format!("CPU {} % of a core, {cost}", figure(percent)));
     }
     if !phase.answered_when.is_empty()
         && let Some(times) = used.write_amplification(phase.bytes())
     {
-        words.push(format!("{times:.2} device bytes per byte appended"));
+        words.push(format!("{} device bytes per byte appended", figure(times)));
     }
     if matches!(phase.name, "poll" | "catch_up")
         && let Some(times) = used.read_amplification(phase.bytes())
     {
-        words.push(format!("{times:.2} bytes read per byte served"));
+        words.push(format!("{} bytes read per byte served", figure(times)));
     }
     if let Some(peak) = used.peak_rss_bytes {
         words.push(format!("peak memory {}", size::human(peak)));
@@ -176,25 +158,14 @@ fn print_journal(out: &mut dyn Write, phase: &Phase) -> io::Result<()> {
         Some(journal) if journal.batches == 0 => writeln!(out, "{:<8} journal not used", ""),
         Some(journal) => writeln!(
             out,
-            "{:<8} journal: {} batches, at least {:.1} laps of {} per round; up to {} not yet \
+            "{:<8} journal: {} batches, at least {} laps of {} per round; up to {} not yet \
              drained at the end",
             "",
             journal.batches,
-            (journal.laps * 10.0).floor() / 10.0,
+            figure(journal.laps),
             size::human_block(journal.capacity_bytes),
             size::human(journal.backlog_bytes),
         ),
-    }
-}
-
-fn percent(ratio: f64) -> String {
-    format!("{:.1} %", ratio * 100.0)
-}
-
-fn interval_words(interval: Option<(f64, f64)>, ratio: f64, one: fn(f64) -> String) -> String {
-    match interval.map(|interval| including(interval, ratio)) {
-        Some((low, high)) => format!(", 95 % interval {} to {}", one(low), one(high)),
-        None => String::new(),
     }
 }
 

@@ -4,10 +4,10 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::series::Row;
+use super::series::{Row, Speed};
 use super::{Outcome, Settings};
 use crate::args::RunArgs;
-use crate::results::Phase;
+use crate::units::{figure, percent};
 
 const ROUNDS: u32 = 3;
 /// The most that the engine starts.
@@ -17,21 +17,20 @@ const PRODUCERS_PER_SHARD: u16 = 2;
 /// The result for one shard count. What was not measured is NaN.
 #[derive(Serialize)]
 pub(crate) struct Point {
-    pub(crate) shards: u16,
+    shards: u16,
     partitions: u32,
     producers: u16,
     total_bytes: u64,
-    pub(crate) append: Throughput,
-    pub(crate) poll: Throughput,
+    append: Throughput,
+    poll: Throughput,
 }
 
 /// A phase's throughput, and that of the raw I/O baseline with one ring per shard.
 #[derive(Serialize)]
-pub(crate) struct Throughput {
-    pub(crate) mb_per_s: f64,
+struct Throughput {
+    #[serde(flatten)]
+    total: Speed,
     mb_per_s_per_shard: f64,
-    pub(crate) ceiling_mb_per_s: f64,
-    of_ceiling: f64,
 }
 
 /// The powers of two below `most`, then `most`.
@@ -70,15 +69,8 @@ impl Row for Point {
     fn new(settings: &Settings, outcome: &Outcome) -> Point {
         let Settings { shards, partitions, producers, total_bytes, .. } = *settings;
         let throughput = |name| {
-            let of = |value: fn(&Phase) -> Option<f64>| {
-                outcome.phase(name).and_then(value).unwrap_or(f64::NAN)
-            };
-            Throughput {
-                mb_per_s: of(Phase::engine),
-                mb_per_s_per_shard: of(Phase::engine) / f64::from(shards),
-                ceiling_mb_per_s: of(Phase::ceiling_figure),
-                of_ceiling: of(Phase::ratio),
-            }
+            let total = Speed::of(outcome, name);
+            Throughput { mb_per_s_per_shard: total.mb_per_s / f64::from(shards), total }
         };
         let (append, poll) = (throughput("append"), throughput("poll"));
         Point { shards, partitions, producers, total_bytes, append, poll }
@@ -89,9 +81,9 @@ impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:6}", self.shards)?;
         [&self.append, &self.poll].into_iter().try_for_each(|phase| {
-            let share = phase.mb_per_s / phase.ceiling_mb_per_s;
-            write!(f, "{:13.0}{:11.0}", phase.mb_per_s, phase.mb_per_s_per_shard)?;
-            write!(f, "{:10.0}{:6.0} %", phase.ceiling_mb_per_s, share * 100.0)
+            let Speed { mb_per_s, ceiling_mb_per_s, share, .. } = phase.total;
+            write!(f, "{:>13}{:>11}", figure(mb_per_s), figure(phase.mb_per_s_per_shard))?;
+            write!(f, "{:>10} {:>7}", figure(ceiling_mb_per_s), percent(share))
         })
     }
 }

@@ -6,6 +6,8 @@ use serde::Serialize;
 
 use super::{Outcome, Settings};
 use crate::args::RunArgs;
+use crate::results::Phase;
+use crate::stats::share;
 
 /// The result of one run of a series: a line of its table, and an element of its JSON.
 pub(crate) trait Row: Display + Serialize {
@@ -16,4 +18,29 @@ pub(crate) trait Row: Display + Serialize {
     fn heading(first: &Settings) -> String;
 
     fn new(settings: &Settings, outcome: &Outcome) -> Self;
+}
+
+/// A phase's throughput and that of the raw I/O baseline. What was not measured is NaN.
+#[derive(Serialize)]
+pub(super) struct Speed {
+    pub(super) mb_per_s: f64,
+    pub(super) ceiling_mb_per_s: f64,
+    /// The quotient of the two, which the table shows.
+    pub(super) share: f64,
+    /// The median of the rounds' ratios.
+    of_ceiling: f64,
+}
+
+impl Speed {
+    pub(super) fn of(outcome: &Outcome, phase: &str) -> Speed {
+        let [mb_per_s, ceiling_mb_per_s, of_ceiling] =
+            [Phase::engine, Phase::ceiling_figure, Phase::ratio]
+                .map(|value| outcome.phase(phase).and_then(value).unwrap_or(f64::NAN));
+        Speed {
+            mb_per_s,
+            ceiling_mb_per_s,
+            share: share(mb_per_s, ceiling_mb_per_s, false),
+            of_ceiling,
+        }
+    }
 }

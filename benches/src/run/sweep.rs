@@ -5,11 +5,11 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::series::Row;
+use super::series::{Row, Speed};
 use super::{Outcome, Settings};
 use crate::account::Used;
 use crate::args::{RunArgs, Span};
-use crate::results::Phase;
+use crate::units::{figure, percent};
 
 const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
 const READERS: [u32; 5] = [1, 4, 16, 64, 256];
@@ -48,22 +48,15 @@ fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
 /// The result of one run of the sweep. What was not measured is NaN.
 #[derive(Serialize)]
 pub(crate) struct Point {
-    pub(crate) batch_messages: u32,
-    pub(crate) partitions: u32,
-    pub(crate) readers: u32,
-    pub(crate) append: Speed,
-    pub(crate) poll: Speed,
-    pub(crate) read_amplification: f64,
+    batch_messages: u32,
+    partitions: u32,
+    readers: u32,
+    append: Speed,
+    poll: Speed,
+    read_amplification: f64,
     /// Laps of the journal in the append phase; None without one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) journal_laps: Option<f64>,
-}
-
-/// A phase's throughput.
-#[derive(Serialize)]
-pub(crate) struct Speed {
-    pub(crate) mb_per_s: f64,
-    pub(crate) of_ceiling: f64,
+    journal_laps: Option<f64>,
 }
 
 impl Row for Point {
@@ -81,21 +74,17 @@ impl Row for Point {
     }
 
     fn new(settings: &Settings, outcome: &Outcome) -> Point {
-        let of = |name, figure: fn(&Phase) -> Option<f64>| {
-            outcome.phase(name).and_then(figure).unwrap_or(f64::NAN)
-        };
-        let speed =
-            |name| Speed { mb_per_s: of(name, Phase::engine), of_ceiling: of(name, Phase::ratio) };
+        let amplification = outcome.phase("poll").and_then(|phase| {
+            Used::merged(phase.rounds.iter().map(|round| &round.used))?
+                .read_amplification(phase.bytes())
+        });
         Point {
             batch_messages: settings.sizes.messages.start,
             partitions: settings.partitions,
             readers: settings.consumers,
-            append: speed("append"),
-            poll: speed("poll"),
-            read_amplification: of("poll", |phase| {
-                Used::merged(phase.rounds.iter().map(|round| &round.used))?
-                    .read_amplification(phase.bytes())
-            }),
+            append: Speed::of(outcome, "append"),
+            poll: Speed::of(outcome, "poll"),
+            read_amplification: amplification.unwrap_or(f64::NAN),
             journal_laps: outcome.phase("append").and_then(|phase| Some(phase.journal()?.laps)),
         }
     }
@@ -105,9 +94,9 @@ impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:5} {:10} {:7}", self.batch_messages, self.partitions, self.readers)?;
         for (speed, width) in [(&self.append, 13), (&self.poll, 11)] {
-            write!(f, "{:width$.0} {:5.0} %", speed.mb_per_s, speed.of_ceiling * 100.0)?;
+            write!(f, "{:>width$} {:>7}", figure(speed.mb_per_s), percent(speed.share))?;
         }
-        write!(f, "{:15.2}", self.read_amplification)?;
-        self.journal_laps.map_or(Ok(()), |laps| write!(f, "  {laps:.1} journal laps"))
+        write!(f, "{:>15}", figure(self.read_amplification))?;
+        self.journal_laps.map_or(Ok(()), |laps| write!(f, "  {} journal laps", figure(laps)))
     }
 }

@@ -38,6 +38,11 @@ pub(crate) fn including((low, high): (f64, f64), estimate: f64) -> (f64, f64) {
     (low.min(estimate), high.max(estimate))
 }
 
+/// The fraction of the baseline's speed that the engine reached. Higher is better, also for times.
+pub(crate) fn share(engine: f64, baseline: f64, is_time: bool) -> f64 {
+    if is_time { baseline / engine } else { engine / baseline }
+}
+
 /// Formats a value with at least three significant digits, so that readers can check a quotient.
 pub(crate) fn significant(value: f64) -> String {
     let decimals = if value == 0.0 { 0.0 } else { 2.0 - value.abs().log10().floor() };

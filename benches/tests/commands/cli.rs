@@ -4,6 +4,7 @@ use std::fs;
 
 use crate::support::{Running, as_its_schema_says, bench, dir, json, logs_below, names, ran, text};
 use corelog_testkit::wait::until;
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use serde_json::Value;
 
 #[test]
@@ -174,4 +175,22 @@ fn a_run_scales_down_to_low_hard_limits() {
     let output = until("locked memory", run, |it| it.status.success() || !is_starved(it));
     assert!(output.status.success(), "{}", text(&output));
     assert_eq!(text(&output).matches("scaled to the machine").count(), 1);
+}
+
+#[test]
+fn many_shards_on_one_cpu_run_with_a_warning() {
+    // The child inherits the affinity of this thread.
+    let pinned = std::thread::spawn(|| {
+        let mut cpus = CpuSet::new();
+        cpus.set(sched_getcpu());
+        sched_setaffinity(None, &cpus).unwrap();
+        let dir = dir("many-shards");
+        // With epoll, the shards use none of the locked memory that concurrent tests share.
+        let run = "run fsync --runtime epoll --rounds 1 --durable-samples 1 --durable-time 10ms \
+                   --durable-producers 1";
+        let printed = ran(&dir, &format!("{run} --shards 17"), 0);
+        assert!(printed.contains("more shards (17) than CPUs (1)"), "{printed}");
+        assert!(ran(&dir, &format!("{run} --shards 65"), 2).contains("lower --shards"));
+    });
+    pinned.join().unwrap();
 }

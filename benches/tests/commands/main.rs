@@ -2,12 +2,16 @@
 
 mod cli;
 mod fallback;
+mod figures;
 mod gates;
 mod input;
 mod journal;
+mod leftovers;
 mod page;
 mod presets;
 mod reports;
 mod schema;
+mod series;
 mod signals;
 mod support;
+mod width;

@@ -20,6 +20,7 @@ fn page(name: &str, change: impl FnOnce(&mut Value)) -> String {
 fn a_higher_share_is_better_also_for_a_latency() {
     let page = page("page-share", |run| {
         run["ratio_interval_95"] = json!({"append": [0.85, 0.95], "durable_p50": [1.25, 2.0]});
+        run["durable"]["latency_us"]["p50"] = json!(140);
         run["append"]["loop"] = json!("open");
     });
     assert!(!page.contains("lower is better"));
@@ -37,11 +38,12 @@ fn a_higher_share_is_better_also_for_a_latency() {
 #[test]
 fn a_time_has_one_median() {
     let page = page("page-median", |run| {
-        run["durable"]["latency_us"]["p50"] = json!(7777);
+        run["durable"]["latency_us"]["p50"] = json!(4563);
+        run["durable"]["figure"]["engine"] = json!(7777);
         run["durable"]["service_latency_us"]["p50"] = json!(7777);
         run["ceiling"]["sync_write_latency_us"]["p50"] = json!(7777);
     });
-    assert!(page.contains("140 <small>us, median") && page.contains("p50 140 us,"));
+    assert!(page.contains("4.56 <small>ms, median") && page.contains("p50 4.56 ms,"));
     assert!(!page.contains("7.78 ms") && !page.contains(">7777<"));
 }
 

@@ -241,7 +241,9 @@ fn scale_reports_and_draws_throughput_per_shard() {
     let dir = dir("scale");
     let text =
         prints(&dir, 0, "run scale --shards 3 --total 24M --rounds 1 --json out --html page");
-    assert_eq!((text.matches("per shard").count(), text.lines().count()), (2, 5), "{text}");
+    let table =
+        text.lines().skip_while(|it| !it.starts_with("runtime")).take_while(|it| !it.is_empty());
+    assert_eq!((text.matches("per shard").count(), table.count()), (2, 5), "{text}");
     let points: Value = serde_json::from_slice(&fs::read(dir.join("out")).unwrap()).unwrap();
     for shards in 1..=3 {
         let point = &points[shards - 1];
@@ -296,10 +298,10 @@ fn the_matched_baseline_and_the_limit_are_reported_and_optional() {
     }
 
     remove(&mut run, &["matched", "matched_files", "limit", "read_iops", "write_iops"]);
-    remove(&mut run, &["device_reads", "device_operations_per_s"]);
+    remove(&mut run, &["device_reads", "device_operations_per_s", "summary"]);
     as_its_schema_says("run", &run);
     fs::write(dir.join("old"), run.to_string()).unwrap();
-    assert!(prints(&dir, 0, "compare old new").contains("ratio.append"));
+    assert!(prints(&dir, 0, "compare old new").contains("append.summary.raw.share"));
     prints(&dir, 0, "report old --html page");
     assert!(!page().contains("% of matched") && !page().contains("Limit: "));
 }

@@ -6,11 +6,11 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use super::charts::Phase;
-use super::markup::{escape, figure, number, quantity, scaled, text};
-use crate::report::json::ratio_key;
-use crate::stats::including;
+use super::markup::{escape, figure, quantity, text};
+use crate::report::summary::Summary;
+use crate::units::{percent, scaled};
 
-const NOTE: &str = "<p class=\"note\">Results and baselines are medians over the rounds. \
+const NOTE: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
                     A higher percentage is better.</p>\n";
 
 /// All cards; nothing if no phase was measured.
@@ -25,7 +25,9 @@ pub(super) fn cards(run: &Value, phases: &[Phase<'_>]) -> String {
 fn card(run: &Value, phase: &Phase<'_>) -> String {
     let Phase { name, colour, json } = phase;
     let unit = text(json, "/figure/unit");
-    let (result, result_unit) = scaled(number(json, "/figure/engine").unwrap_or(f64::NAN), unit);
+    let summary = Summary::of(run, name);
+    let (result, result_unit) = scaled(summary.engine.unwrap_or(f64::NAN), unit);
+    let result_unit = escape(result_unit);
     let is_time = json["figure"]["lower_is_better"] == true;
     let mut card = format!(
         "<div class=\"card\"><h3>{}</h3><div class=\"big\">{result} \
@@ -33,30 +35,26 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
         escape(name),
         if is_time { ", median" } else { "" },
     );
-    if let Some(share) = number(json, "/figure/of_ceiling") {
+    if let Some(raw) = summary.raw {
         let _ = writeln!(
             card,
             "<div class=\"meter\"><span class=\"b{colour}\" style=\"width:{:.1}%\"></span></div>\
              <p>{} % of raw speed ({}){}</p>{}",
-            (share * 100.0).clamp(0.0, 100.0),
-            figure(share * 100.0),
-            quantity(number(json, "/figure/ceiling"), unit),
+            (raw.fraction * 100.0).clamp(0.0, 100.0),
+            figure(raw.fraction * 100.0),
+            quantity(Some(raw.baseline), unit),
             if json["loop"] == "open" { ", limited by --rate" } else { "" },
-            interval(run, name, is_time, share).unwrap_or_default(),
+            raw.interval_95.map(interval).unwrap_or_default(),
         );
     }
-    if let Some(ratio) = number(json, "/matched/ratio") {
-        let (share, rate) =
-            (figure(ratio * 100.0), quantity(number(json, "/matched/mb_per_s"), "MB/s"));
-        let _ = writeln!(card, "<p>{share} % of matched ({rate})</p>");
+    if let Some(matched) = summary.matched {
+        let (share, rate) = (percent(matched.fraction), quantity(Some(matched.baseline), unit));
+        let _ = writeln!(card, "<p>{share} of matched ({rate})</p>");
     }
-    if let Some(rate) = number(json, "/with_sync/mb_per_s") {
-        let raw = quantity(number(json, "/with_sync/ceiling_mb_per_s"), "MB/s");
-        let _ = writeln!(
-            card,
-            "<p>With the final sync: {} (raw {raw})</p>",
-            quantity(Some(rate), "MB/s")
-        );
+    if let Some(synced) = summary.with_sync {
+        let [rate, raw] = [synced.engine, synced.baseline].map(|rate| quantity(Some(rate), unit));
+        let share = percent(synced.fraction);
+        let _ = writeln!(card, "<p>With the final sync: {rate}, {share} of raw ({raw})</p>");
     }
     if let Some(resource) = json["limit"]["resource"].as_str() {
         let limit = match resource {
@@ -82,15 +80,6 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
     card
 }
 
-/// The confidence interval of a phase's share. The JSON has it as engine divided by baseline.
-fn interval(run: &Value, name: &str, is_time: bool, share: f64) -> Option<String> {
-    let ratios = &run["ratio_interval_95"][ratio_key(name)];
-    let (low, high) = (ratios[0].as_f64()?, ratios[1].as_f64()?);
-    let shares = if is_time { (high.recip(), low.recip()) } else { (low, high) };
-    let (low, high) = including(shares, share);
-    Some(format!(
-        "<p class=\"note\">95 % interval: {} to {} %</p>",
-        figure(low * 100.0),
-        figure(high * 100.0)
-    ))
+fn interval((low, high): (f64, f64)) -> String {
+    format!("<p class=\"note\">95 % interval: {} to {}</p>", figure(low * 100.0), percent(high))
 }

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::markup::{escape, figure, number, text};
 use super::plot::{Axis, Plot};
+use crate::stats;
 
 /// Colours there are; a phase beyond them shares one.
 const COLOURS: usize = 6;
@@ -114,7 +115,7 @@ pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
     let share = |phase: &Phase<'_>, round: &Value| {
         let (engine, ceiling) = (number(round, "/engine")?, number(round, "/ceiling")?);
         let lower_is_better = phase.json["figure"]["lower_is_better"].as_bool()?;
-        let share = if lower_is_better { ceiling / engine } else { engine / ceiling };
+        let share = stats::share(engine, ceiling, lower_is_better);
         share.is_finite().then_some(share * 100.0)
     };
     let shares: Vec<(&Phase<'_>, Points)> = phases
@@ -142,7 +143,7 @@ pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
     for (phase, points) in &shares {
         plot.line(&format!("{} thin", phase.class()), points);
         for point in points {
-            let title = format!("{}, round {:.0}: {:.1} %", phase.name, point.0, point.1);
+            let title = format!("{}, round {:.0}: {} %", phase.name, point.0, figure(point.1));
             plot.dot(&phase.class(), *point, &title);
         }
         plot.name(&phase.class(), phase.name);

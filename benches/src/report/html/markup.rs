@@ -4,6 +4,9 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
+use crate::units;
+pub(super) use crate::units::figure;
+
 /// A text that may stand between tags and in quoted attributes.
 pub(super) fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
@@ -22,49 +25,9 @@ pub(super) fn escape(text: &str) -> String {
     escaped
 }
 
-/// A figure for people: three or four digits that mean something, thousands apart.
-pub(super) fn figure(value: f64) -> String {
-    if !value.is_finite() {
-        return "\u{2013}".to_owned();
-    }
-    let decimals = match value.abs() {
-        size if size.fract() == 0.0 || size >= 100.0 => 0,
-        size if size >= 10.0 => 1,
-        size if size >= 1.0 => 2,
-        _ => 3,
-    };
-    let plain = format!("{value:.decimals$}");
-    let (whole, rest) = plain.split_once('.').map_or((&plain[..], None), |(a, b)| (a, Some(b)));
-    let (sign, digits) = whole.strip_prefix('-').map_or(("", whole), |digits| ("-", digits));
-    let mut grouped = sign.to_owned();
-    for (at, digit) in digits.chars().enumerate() {
-        if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            grouped.push(',');
-        }
-        grouped.push(digit);
-    }
-    match rest {
-        Some(rest) => format!("{grouped}.{rest}"),
-        None => grouped,
-    }
-}
-
-/// A figure and its unit. A time is converted to the unit that suits its size.
-pub(super) fn scaled(value: f64, unit: &str) -> (String, String) {
-    let (value, unit) = match unit {
-        "us" if value >= 999.5 => return scaled(value / 1e3, "ms"),
-        "ms" if value >= 999.5 => (value / 1e3, "s"),
-        "ms" if value < 0.999 => (value * 1e3, "us"),
-        "/s" => (value, "operations/s"),
-        _ => (value, unit),
-    };
-    (figure(value), escape(unit))
-}
-
-/// `scaled` as one unbreakable text; a dash if there is no value.
+/// A value with its unit as one unbreakable, escaped text; a dash if there is no value.
 pub(super) fn quantity(value: Option<f64>, unit: &str) -> String {
-    let scaled = value.map(|value| scaled(value, unit));
-    scaled.map_or_else(|| figure(f64::NAN), |(value, unit)| format!("{value}\u{a0}{unit}"))
+    escape(&units::quantity(value.unwrap_or(f64::NAN), unit)).replace(' ', "\u{a0}")
 }
 
 /// A number at a path of keys; None where there is none.
@@ -115,7 +78,11 @@ fn fact_rows(rows: &mut String, prefix: &str, value: &Value, null: &str) {
         if value[0].is_array() {
             continue;
         }
-        let shown = bytes_in_words(key, value).unwrap_or_else(|| words(value, null));
+        let time = value.as_f64().filter(|_| name.contains("_us") && key != "count");
+        let shown = time
+            .map(units::time)
+            .or_else(|| bytes_in_words(key, value))
+            .unwrap_or_else(|| words(value, null));
         let _ = write!(rows, "<tr><th>{}</th><td>{shown}</td></tr>", escape(&name));
     }
 }

@@ -7,8 +7,9 @@ mod cards;
 mod charts;
 mod markup;
 mod plot;
-pub(crate) mod scale;
-pub(crate) mod sweep;
+mod scale;
+pub(crate) mod series;
+mod sweep;
 
 use std::fmt::Write;
 
@@ -29,8 +30,8 @@ the rounds, and needs 6 of them.</p>
 <p>The matched baseline adds the work that no log can avoid: it uses several files, copies every \
 byte that it writes and checksums every byte that it reads. A resource is named as the limit if \
 the phase used at least 80 % of it.</p>
-<p>Where a phase&#39;s main figure is a time, its p50 is that figure: the median over the rounds. \
-All other percentiles, and the latency chart, come from one histogram of all samples. In a closed \
+<p>Where a phase&#39;s main figure is a time, that figure is its p50. \
+All percentiles, and the latency chart, come from one histogram of all samples. In a closed \
 loop each operation waits for an earlier one to complete, so latencies are service times. In an \
 open loop they are measured from the scheduled start.</p>
 <p>Resource usage covers the whole process, including producers and consumers. Device counters \
@@ -41,12 +42,8 @@ include other processes. System call counts exclude operations submitted through
 pub(crate) fn page(run: &Value) -> String {
     let run = &without_duplicates(run);
     let phases = phases(run);
-    let mut body = header(run) + &cards::cards(run, &phases);
-    for key in ["notes", "doubts"] {
-        for sentence in run[key].as_array().into_iter().flatten().filter_map(Value::as_str) {
-            let _ = writeln!(body, "<p class=\"doubt\">{}</p>", escape(sentence));
-        }
-    }
+    let mut body = header(&title(run), run) + &cards::cards(run, &phases);
+    body.extend(super::warnings::of_run(run).map(warning));
     let mut section = |title: &str, content: Option<String>| {
         if let Some(content) = content {
             let _ = writeln!(body, "<section><h2>{title}</h2>\n{content}</section>");
@@ -65,38 +62,23 @@ pub(crate) fn page(run: &Value) -> String {
     document(&title(run), &body)
 }
 
-/// The result with one value per quantity. The JSON has two medians of a time (over the rounds and
-/// over all samples), and in a closed loop its service times repeat the latencies. Its shares are
-/// medians of per-round ratios; the page shows the quotients of the figures beside them.
+/// The result with one value per quantity. The JSON has two medians of the raw synced write, and in
+/// a closed loop its service times repeat the latencies.
 fn without_duplicates(run: &Value) -> Value {
-    let mut shown = run.clone();
+    let mut shown = super::summarised(run.clone());
     for Phase { name, json, .. } in phases(run) {
-        let phase = &mut shown[name];
-        let median_us = match text(json, "/figure/unit") {
-            "us" => number(json, "/figure/engine"),
-            "ms" => number(json, "/figure/engine").map(|ms| ms * 1e3),
-            _ => None,
-        };
-        if let (Some(median), Some(p50)) = (median_us, phase.pointer_mut("/latency_us/p50")) {
-            *p50 = median.into();
-        }
-        for (share, baseline) in
-            [("/figure/of_ceiling", "/figure/ceiling"), ("/matched/ratio", "/matched/mb_per_s")]
-        {
-            let is_time = json["figure"]["lower_is_better"] == true;
-            let pair = number(json, "/figure/engine").zip(number(json, baseline));
-            if let Some(share) = phase.pointer_mut(share) {
-                *share = pair.map(|(own, raw)| if is_time { raw / own } else { own / raw }).into();
-            }
-        }
         if json["loop"] == "closed" {
-            phase["service_latency_us"] = Value::Null;
+            shown[name]["service_latency_us"] = Value::Null;
         }
     }
     if let Some(Value::Object(synced)) = shown.pointer_mut("/ceiling/sync_write_latency_us") {
         synced.retain(|key, _| key != "p50");
     }
     shown
+}
+
+fn warning(sentence: &str) -> String {
+    format!("<p class=\"doubt\">{}</p>\n", escape(sentence))
 }
 
 fn document(title: &str, body: &str) -> String {
@@ -122,8 +104,8 @@ fn title(run: &Value) -> String {
     )
 }
 
-fn header(run: &Value) -> String {
-    let mut header = format!("<header><h1>{}</h1>\n", escape(&title(run)));
+fn header(title: &str, run: &Value) -> String {
+    let mut header = format!("<header><h1>{}</h1>\n", escape(title));
     let known = |words: String| (!words.trim().is_empty()).then_some(words);
     let machine = &run["machine"];
     let cpus = number(machine, "/cpus").map(|cpus| format!("{} x ", figure(cpus)));
@@ -165,8 +147,8 @@ const FIGURES: [Row; 15] = [
     ("max", "/latency_us/max"),
     ("service time p50", "/service_latency_us/p50"),
     ("service time p99", "/service_latency_us/p99"),
-    ("% of raw speed", "/figure/of_ceiling"),
-    ("% of matched", "/matched/ratio"),
+    ("% of raw speed", "/summary/raw/share"),
+    ("% of matched", "/summary/matched/share"),
 ];
 
 const COSTS: [Row; 26] = [
@@ -210,7 +192,7 @@ fn costs(phases: &[Phase<'_>]) -> String {
 fn scale(path: &str) -> f64 {
     if path.ends_with("bytes") {
         1e-6
-    } else if ["of_ceiling", "ratio", "share"].iter().any(|end| path.ends_with(end)) {
+    } else if path.ends_with("share") {
         100.0
     } else {
         1.0

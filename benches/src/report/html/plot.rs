@@ -31,7 +31,7 @@ pub(super) struct Axis {
 impl Axis {
     /// From 0 to at least `high`, in round steps.
     pub(super) fn linear(title: &str, high: f64) -> Axis {
-        let high = if high > 0.0 && high.is_finite() { high } else { 1.0 };
+        let high = if high > 0.0 && high.is_normal() { high } else { 1.0 };
         let step = round_step(high / TICKS);
         let count = (high / step).ceil() as u32;
         let ticks = (0..=count).map(|tick| f64::from(tick) * step);

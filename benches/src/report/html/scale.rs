@@ -1,32 +1,32 @@
-//! The page of the `scale` preset: throughput by shard count, beside the raw I/O baseline.
+//! The charts of the `scale` preset: throughput by shard count, beside the raw I/O baseline.
+
+use serde_json::Value;
 
 use super::markup::figure;
 use super::plot::{Axis, Plot};
-use crate::run::scale::{Point, Throughput};
 
-/// The whole page; `points` are ordered by shard count.
-pub(crate) fn page(points: &[Point]) -> String {
-    let charts = [
-        chart(points, "Appends per shard", |point| (&point.append, point.shards)),
-        chart(points, "Cold polls per shard", |point| (&point.poll, point.shards)),
-        chart(points, "Appends in total", |point| (&point.append, 1)),
-        chart(points, "Cold polls in total", |point| (&point.poll, 1)),
-    ];
-    super::document("Corelog scaling", &format!("<h1>Corelog scaling</h1>\n{}", charts.concat()))
+/// All charts; `points` are ordered by shard count.
+pub(super) fn charts(points: &[Value]) -> String {
+    [
+        chart(points, "Appends per shard", "append", true),
+        chart(points, "Cold polls per shard", "poll", true),
+        chart(points, "Appends in total", "append", false),
+        chart(points, "Cold polls in total", "poll", false),
+    ]
+    .concat()
 }
 
-/// `select` returns the phase to draw and its divisor.
-fn chart(points: &[Point], title: &str, select: fn(&Point) -> (&Throughput, u16)) -> String {
+fn chart(points: &[Value], title: &str, phase: &str, per_shard: bool) -> String {
     let positions = || (0..).map(f64::from);
-    let dots = |value: fn(&Throughput) -> f64| -> Vec<_> {
-        let values = points.iter().map(select).map(|(phase, by)| value(phase) / f64::from(by));
-        positions().zip(values).filter(|(_, y)| y.is_finite()).collect()
+    let dots = |key: &str| -> Vec<_> {
+        let dot = |(x, point): (f64, &Value)| {
+            let divisor = if per_shard { point["shards"].as_f64()? } else { 1.0 };
+            Some((x, point[phase][key].as_f64()? / divisor))
+        };
+        positions().zip(points).filter_map(dot).filter(|(_, y)| y.is_finite()).collect()
     };
-    let lines = [
-        ("c0", "engine", dots(|phase| phase.mb_per_s)),
-        ("c1", "raw I/O", dots(|phase| phase.ceiling_mb_per_s)),
-    ];
-    let ticks = positions().zip(points.iter().map(|point| point.shards.to_string())).collect();
+    let lines = [("c0", "engine", dots("mb_per_s")), ("c1", "raw I/O", dots("ceiling_mb_per_s"))];
+    let ticks = positions().zip(points.iter().map(|point| point["shards"].to_string())).collect();
     let x = Axis::with_ticks("shards", 0.0, points.len().max(2) as f64 - 1.0, ticks);
     let high = lines.iter().flat_map(|line| &line.2).map(|dot| dot.1).fold(0.0, f64::max);
     let mut plot = Plot::new(x, Axis::linear("MB/s", high));

@@ -1,0 +1,38 @@
+//! Wraps the lines of text reports.
+
+const COLUMNS: usize = 120;
+/// Padding that ends within this many columns separates a label from its text.
+const LABEL_COLUMNS: usize = 40;
+
+/// Breaks long lines at spaces and indents their continuations. A longer word, such as a path,
+/// stays whole. Control characters are replaced, because names in results come from files.
+pub(super) fn wrap(text: &str) -> String {
+    let mut wrapped = String::new();
+    for line in text.lines() {
+        let line: Vec<_> =
+            line.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect();
+        let padding = line.windows(2).take(LABEL_COLUMNS).rposition(|pair| pair == [' ', ' ']);
+        let indent = padding.map_or(0, |at| at + 2) + 2;
+        let (mut rest, mut width) = (&line[..], COLUMNS);
+        while let Some(at) = break_point(rest, width) {
+            wrapped.extend(&rest[..at]);
+            wrapped.push('\n');
+            wrapped.push_str(&" ".repeat(indent));
+            (rest, width) = (&rest[at + 1..], COLUMNS - indent);
+        }
+        wrapped.extend(rest);
+        wrapped.push('\n');
+    }
+    wrapped
+}
+
+/// The space at which to break a line that is longer than `width`. The end of a clause is
+/// preferred, which keeps a number with its unit.
+fn break_point(line: &[char], width: usize) -> Option<usize> {
+    if line.len() <= width {
+        return None;
+    }
+    let is_space = |at: &usize| line[*at] == ' ';
+    let clause = (width / 2..=width).rfind(|at| is_space(at) && ",;:.".contains(line[at - 1]));
+    clause.or_else(|| (1..=width).rfind(is_space)).or_else(|| (width..line.len()).find(is_space))
+}

@@ -1,0 +1,30 @@
+//! The page of `run scale` or `run sweep`, whose JSON is an array with one element per run.
+
+use serde_json::Value;
+
+use super::markup::facts;
+use super::{document, header, scale, sweep, warning};
+use crate::report::warnings;
+use crate::run::preset::Preset;
+
+/// The preset that wrote these elements, if any. Results before 0.1.4 do not name it.
+pub(crate) fn preset(points: &[Value]) -> Option<Preset> {
+    let all_have = |key: &str| {
+        !points.is_empty() && points.iter().all(|it| it[key].is_u64() && it["append"].is_object())
+    };
+    all_have("shards").then_some(Preset::Scale).or(all_have("readers").then_some(Preset::Sweep))
+}
+
+pub(crate) fn page(preset: Preset, points: &[Value]) -> String {
+    let (title, charts) = match preset {
+        Preset::Scale => ("Corelog scaling", scale::charts(points)),
+        _ => ("Corelog sweep", sweep::charts(points)),
+    };
+    let first = points.first().unwrap_or(&Value::Null);
+    let warnings: String = warnings::of_series(points).iter().map(|it| warning(it)).collect();
+    let machine = match &first["machine"] {
+        Value::Null => warning("This result records neither the machine nor any warnings."),
+        known => format!("<section><h2>Machine</h2>\n{}</section>\n", facts(known, "unknown")),
+    };
+    document(title, &[header(title, first), charts, warnings, machine].concat())
+}

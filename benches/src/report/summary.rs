@@ -1,0 +1,73 @@
+//! The main figures of a phase. The text, the page, `compare` and the JSON all take them from here.
+//!
+//! They are derived from keys that every release writes, so older results have them too.
+
+use serde::Serialize;
+use serde_json::Value;
+
+use super::json::ratio_key;
+use crate::stats::{including, share};
+
+/// A phase's result, compared with each baseline that was measured.
+#[derive(Debug, Serialize)]
+pub(super) struct Summary {
+    /// In the unit of `figure.unit`. A time is the p50 of all samples.
+    pub(super) engine: Option<f64>,
+    pub(super) raw: Option<Share>,
+    pub(super) matched: Option<Share>,
+    pub(super) with_sync: Option<Share>,
+}
+
+/// The engine's result compared with one baseline.
+#[derive(Debug, Serialize)]
+pub(super) struct Share {
+    pub(super) engine: f64,
+    pub(super) baseline: f64,
+    /// The quotient of the two, so that a reader can check it. Higher is better.
+    #[serde(rename = "share")]
+    pub(super) fraction: f64,
+    pub(super) interval_95: Option<(f64, f64)>,
+}
+
+impl Summary {
+    /// Summarises the phase `name` in the JSON of a run.
+    pub(super) fn of(run: &Value, name: &str) -> Summary {
+        let phase = &run[name];
+        let (figure, matched, synced) = (&phase["figure"], &phase["matched"], &phase["with_sync"]);
+        let p50_us = phase["latency_us"]["p50"].as_f64();
+        let (engine, is_time) = match figure["unit"].as_str() {
+            Some("us") => (p50_us, true),
+            Some("ms") => (p50_us.map(|us| us / 1e3), true),
+            _ => (figure["engine"].as_f64(), false),
+        };
+        let compare = |engine: Option<f64>, baseline: &Value, ratios: &Value| {
+            let (engine, baseline) = (engine?, baseline.as_f64()?);
+            let fraction = share(engine, baseline, is_time);
+            let bound = |at: usize| Some(share(ratios[at].as_f64()?, 1.0, is_time));
+            let bounds = bound(0).zip(bound(1));
+            let interval_95 = bounds.map(|(a, b)| including((a.min(b), a.max(b)), fraction));
+            fraction.is_finite().then_some(Share { engine, baseline, fraction, interval_95 })
+        };
+        Summary {
+            engine,
+            raw: compare(engine, &figure["ceiling"], &run["ratio_interval_95"][ratio_key(name)]),
+            matched: compare(engine, &matched["mb_per_s"], &matched["ratio_interval_95"]),
+            with_sync: compare(
+                synced["mb_per_s"].as_f64(),
+                &synced["ceiling_mb_per_s"],
+                &synced["ratio_interval_95"],
+            ),
+        }
+    }
+}
+
+/// Sets the `summary` key of every measured phase in the JSON of a run.
+pub(crate) fn summarised(mut run: Value) -> Value {
+    let names = run["phases"].as_array().cloned().unwrap_or_default();
+    for name in names.iter().filter_map(Value::as_str) {
+        if run[name].is_object() {
+            run[name]["summary"] = serde_json::json!(Summary::of(&run, name));
+        }
+    }
+    run
+}

@@ -1,0 +1,41 @@
+//! Reports fit 120 columns, and help fits the terminal.
+
+use crate::support::{bench, dir, ran, text};
+
+fn assert_fits(text: &str, columns: usize) {
+    assert_eq!(text.lines().find(|line| line.chars().count() > columns), None);
+}
+
+#[test]
+fn reports_fit_120_columns() {
+    let dir = dir("width");
+    let small = "--total 100K --rounds 1 --shards 1 --batch-messages 10 --durable-samples 5";
+    for command in [
+        &format!("run {small} --journal --journal-bytes 256KiB --json a"),
+        &format!("run fsync {small} --durable-time 10ms --durable-producers 2 --json b"),
+        &format!("run scale {small}"),
+        &format!("run sweep {small} --partitions 1"),
+        "compare a b",
+        "ceiling --total 64KiB --blocks 4KiB --depths 1 --rounds 1 --synced-time 0s",
+        "crash --lives 1 --batches 5",
+        "doctor",
+    ] {
+        assert_fits(&ran(&dir, command, 0), 120);
+    }
+}
+
+#[test]
+fn help_fits_the_terminal() {
+    let dir = dir("width-help");
+    for command in
+        ["", "run", "ceiling", "crash", "verify", "compare", "moved", "doctor", "report", "schema"]
+    {
+        for (flag, columns) in [("-h", 70), ("--help", 70), ("-h", 300)] {
+            let mut help = bench(&dir);
+            help.args(command.split_whitespace()).arg(flag).env("COLUMNS", columns.to_string());
+            let output = help.output().unwrap();
+            assert!(output.status.success());
+            assert_fits(&text(&output), columns.min(120));
+        }
+    }
+}
