@@ -20,7 +20,7 @@ use crate::output::style::When;
 
 /// Inspect and repair Corelog and Iggy segment files. Nothing is modified without --apply.
 #[derive(Debug, Parser)]
-#[command(name = "corelog-dump", version = env!("CORELOG_VERSION"), after_help = EXIT_CODES)]
+#[command(name = "corelog-dump", version = env!("CORELOG_VERSION"), max_term_width = 100, after_help = EXIT_CODES)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,

@@ -52,7 +52,7 @@ pub(crate) struct Job {
 }
 
 enum Task {
-    Ls { found: Found, json: bool },
+    Ls { found: Found, json: bool, wide: bool },
     Show { found: Found, rows: Rows },
     Hex { found: Found, target: Target, look: Look },
     Follow { path: PathBuf, topics: TopicArgs, from: From, rows: Rows },
@@ -95,8 +95,8 @@ impl Job {
         };
         let warnings = select.map(|select| select.warnings(now_us())).unwrap_or_default();
         let task = match args.command {
-            Command::Ls(LsArgs { paths, topics, json }) => {
-                Task::Ls { found: topics.discover(&paths, Accept::Streams), json }
+            Command::Ls(LsArgs { paths, topics, json, wide }) => {
+                Task::Ls { found: topics.discover(&paths, Accept::Streams), json, wide }
             }
             Command::Show(show) => Task::Show {
                 found: show.topics.discover(&show.paths, Accept::Streams),
@@ -152,9 +152,9 @@ impl Job {
             session.say(warning)?;
         }
         match self.task {
-            Task::Ls { found, json } => {
+            Task::Ls { found, json, wide } => {
                 let partitions = announced(session, found)?;
-                ls::run(session, &partitions, json)
+                ls::run(session, &partitions, json, wide)
             }
             Task::Show { found, rows } => {
                 let partitions = announced(session, found)?;

@@ -1,6 +1,7 @@
 //! Formatting shared by the commands: JSON, text rows, annotated bytes, times, units and colours.
 
 pub(crate) mod annotate;
+pub(crate) mod fold;
 pub(crate) mod json;
 pub(crate) mod names;
 pub(crate) mod progress;

@@ -16,6 +16,19 @@ impl fmt::Display for Bytes {
     }
 }
 
+/// A number and its noun, as `1 batch` or `2 batches`.
+pub(crate) struct Count(pub(crate) u64, pub(crate) &'static str);
+
+impl fmt::Display for Count {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Count(1, noun) => write!(f, "1 {noun}"),
+            Count(count, noun) if noun.ends_with("ch") => write!(f, "{count} {noun}es"),
+            Count(count, noun) => write!(f, "{count} {noun}s"),
+        }
+    }
+}
+
 /// A span of time in microseconds, as `17 us`, `2.50 ms`, `1.20 h`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Micros(pub(crate) u64);

@@ -1,12 +1,15 @@
-//! A segment's index held against the batches that the walk finds. An index is a hint: whatever
-//! its state, it never decides a verdict.
+//! Checks a segment's index against its batches. An index is only a hint, so its state never
+//! decides a verdict.
 
 use std::path::{Path, PathBuf};
 
 use corelog_format::{BatchHeader, INDEX_ENTRY_LEN, IndexEntry, first_nonzero};
+use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::source::{Access, Links, Source};
+use crate::scan::durable::Durable;
+use crate::source::discover::Segment;
+use crate::source::{Access, Source};
 
 const ENTRY: u64 = INDEX_ENTRY_LEN as u64;
 
@@ -15,6 +18,8 @@ const ENTRY: u64 = INDEX_ENTRY_LEN as u64;
 pub(crate) enum IndexState {
     /// Every entry names the start of a batch, with its offset and time.
     Ok,
+    /// The file is absent or unfinished, and that is normal: see [`may_be_unfinished`].
+    Pending { has_file: bool },
     /// There is no index file.
     Missing,
     /// True as far as it goes, but out of step with the log: empty beside batches, cut inside an
@@ -25,21 +30,58 @@ pub(crate) enum IndexState {
 }
 
 impl IndexState {
-    /// The word in every output.
+    /// The word in text output.
     pub(crate) const fn word(self) -> &'static str {
         match self {
             IndexState::Ok => "ok",
             IndexState::Missing => "missing",
             IndexState::Stale => "stale",
             IndexState::Bad => "bad",
+            IndexState::Pending { .. } => "pending",
         }
     }
+
+    /// Whether the index needs a repair.
+    pub(crate) const fn is_faulty(self) -> bool {
+        !matches!(self, IndexState::Ok | IndexState::Pending { .. })
+    }
+
+    /// The state of the file itself, whether or not that state is normal.
+    pub(crate) const fn of_file(self) -> IndexState {
+        match self {
+            IndexState::Pending { has_file: true } => IndexState::Stale,
+            IndexState::Pending { has_file: false } => IndexState::Missing,
+            state => state,
+        }
+    }
+
+    /// Adds `index_pending` to a JSON object if the index is pending. The key `index` always
+    /// describes [the file](IndexState::of_file).
+    pub(crate) fn flag(self, mut object: Value) -> Value {
+        if let IndexState::Pending { .. } = self {
+            object["index_pending"] = true.into();
+        }
+        object
+    }
+}
+
+/// Whether it is normal that `segment` has no index file, or an unfinished one.
+///
+/// The engine keeps the active segment's index in memory, stores it from time to time and completes
+/// it at startup. The file is final only once the durable mark has moved to a later segment, so
+/// `durable` must have been read before the index. Retention deletes an index before its log.
+pub(crate) fn may_be_unfinished(segment: &Segment, durable: &Durable) -> bool {
+    let Some((base, mark)) = segment.named_offset.zip(durable.mark()) else { return false };
+    let start_now = || Durable::read(segment.path.parent()?).ok()?.0.first_retained();
+    base >= mark.segment || start_now() > Some(base)
 }
 
 /// Compares entries and batches side by side: both ascend, so each is looked at once and memory
 /// does not grow with either.
 #[derive(Debug)]
-pub(crate) struct IndexCheck {
+pub(crate) struct IndexCheck<'a> {
+    segment: &'a Segment,
+    durable: &'a Durable,
     source: Option<Source>,
     /// File position of the first entry not yet compared.
     next: u64,
@@ -52,17 +94,28 @@ pub(crate) struct IndexCheck {
     unreadable: Option<Failure>,
 }
 
-impl IndexCheck {
-    /// Opens the index beside `log`. That it is missing is a state, and so is that it cannot be
-    /// read. Open it before the log: then it is not ahead of it merely because both grow.
-    pub(crate) fn open(log: &Path, links: Links, access: Access) -> IndexCheck {
-        let (source, state, unreadable) = match Source::open(&beside(log), links, access) {
+impl<'a> IndexCheck<'a> {
+    /// Opens the index of `segment`. An absent or unreadable file is a state, not an error. Call
+    /// this before opening the log, so that a growing index does not appear to be ahead of it.
+    pub(crate) fn open(segment: &'a Segment, durable: &'a Durable, access: Access) -> Self {
+        let opened = Source::open(&beside(&segment.path), segment.links, access);
+        let (source, state, unreadable) = match opened {
             Ok(source) => (Some(source), IndexState::Ok, None),
             Err(failure) if failure.is_not_found() => (None, IndexState::Missing, None),
             Err(failure) => (None, IndexState::Bad, Some(failure)),
         };
         let (next, batches, next_offset, damaged_from) = (0, 0, 0, None);
-        IndexCheck { source, next, batches, next_offset, damaged_from, state, unreadable }
+        IndexCheck {
+            segment,
+            durable,
+            source,
+            next,
+            batches,
+            next_offset,
+            damaged_from,
+            state,
+            unreadable,
+        }
     }
 
     /// The next batch of the log.
@@ -112,8 +165,8 @@ impl IndexCheck {
         self.damaged_from = Some(at);
     }
 
-    /// The state, now that the log's readable part is known to end at `end`; with it, why the
-    /// index could not be read, if that is so.
+    /// Returns the state, given that the readable part of the log ends at `end`, and the error if
+    /// the index could not be read.
     pub(crate) fn finish(mut self, end: u64) -> (IndexState, Option<Failure>) {
         if let (Some(len), IndexState::Ok) = (self.source.as_ref().map(Source::len), self.state) {
             self.state = match self.entry() {
@@ -129,7 +182,18 @@ impl IndexCheck {
                 None => self.state,
             };
         }
-        (self.state, self.unreadable)
+        let is_expected = || may_be_unfinished(self.segment, self.durable);
+        let state = match self.state {
+            IndexState::Missing if self.batches == 0 || is_expected() => {
+                IndexState::Pending { has_file: false }
+            }
+            // If the log has lost durable batches, the index is stale for that reason.
+            IndexState::Stale if end >= self.durable.below(self.segment) && is_expected() => {
+                IndexState::Pending { has_file: true }
+            }
+            state => state,
+        };
+        (state, self.unreadable)
     }
 
     /// The next entry, while there is one and comparing makes sense.

@@ -1,9 +1,9 @@
 //! What the program says about itself: completions, manual pages, and help with an example each.
 
-use crate::support::dump;
+use crate::support::{binary, dump};
 
 /// Every command, as its words.
-const COMMANDS: [&[&str]; 19] = [
+const COMMANDS: [&[&str]; 20] = [
     &["ls"],
     &["show"],
     &["hex"],
@@ -14,6 +14,7 @@ const COMMANDS: [&[&str]; 19] = [
     &["extract"],
     &["verify"],
     &["journal"],
+    &["bucket"],
     &["index"],
     &["index", "check"],
     &["index", "rebuild"],
@@ -40,6 +41,19 @@ fn every_command_has_help_with_an_example_and_a_manual_page() {
         assert!(page.contains(&format!("-{}", words[0])), "{words:?}: {page}");
     }
     assert!(dump(["man", "nonsense"]).expect(2).err.contains("nonsense"));
+}
+
+#[test]
+fn help_wraps_to_the_terminal() {
+    for words in COMMANDS.into_iter().chain([&[][..]]) {
+        for (flag, columns) in [("-h", 80), ("--help", 80), ("--help", 300)] {
+            let mut command = binary();
+            let output = command.args(words).arg(flag).env("COLUMNS", columns.to_string()).output();
+            let help = String::from_utf8(output.unwrap().stdout).unwrap();
+            let widest = help.lines().map(|line| line.chars().count()).max().unwrap();
+            assert!(widest <= columns.min(100), "{words:?} {flag} at {columns}: {help}");
+        }
+    }
 }
 
 /// The scripts are run by the shells themselves where a shell is there: bash always is.

@@ -59,7 +59,7 @@ fn a_directory_of_good_and_bad_segments() {
     assert_eq!(batches, [3, 2, 3, 3, 3, 0]);
     // ls compares no checksums: it lists all six.
     let ran = dump([OsStr::new("ls"), scratch.path().join("p").as_os_str()]).expect(0);
-    assert_eq!(ran.out.lines().count(), 7, "{ran:?}");
+    assert_eq!(ran.out.lines().count(), 8, "{ran:?}");
 }
 
 /// Segments that do not follow one another, although each is clean by itself.
@@ -262,7 +262,7 @@ fn an_empty_segment_is_clean() {
         dump(verb.iter().map(OsStr::new).chain([path.as_os_str()])).expect(0);
     }
     let listed = dump([OsStr::new("ls"), path.as_os_str()]).expect(0).out;
-    let line = listed.lines().nth(1).expect("a line");
+    let line = listed.lines().nth(2).expect("a line");
     assert_eq!(line.split_whitespace().next(), Some("42"));
 }
 

@@ -21,7 +21,8 @@ fn state(log_batches: usize, index: Option<Vec<u8>>) -> String {
     .expect("changed");
     let report = verify_one(&path, 0);
     assert_eq!(report["verdict"], "clean", "{report}");
-    let state = report["index"].as_str().expect("a word").to_string();
+    let state = report["index"].as_str().expect("a word");
+    let state = if report["index_pending"] == true { "pending" } else { state }.to_string();
     let ran = dump(["ls", path.to_str().expect("UTF-8")]).expect(0);
     assert!(ran.out.contains(&format!(" {state} ")), "{state}: {ran:?}");
     state
@@ -49,7 +50,7 @@ fn an_index_that_tells_the_truth() {
 fn an_index_that_is_missing_or_out_of_step() {
     let all = entries();
     assert_eq!(state(5, None), "missing");
-    assert_eq!(state(0, None), "missing");
+    assert_eq!(state(0, None), "pending");
     assert_eq!(state(5, Some(Vec::new())), "stale");
     for cut in [1, 23, 25, 119] {
         assert_eq!(state(5, Some(bytes(&all)[..cut].to_vec())), "stale", "{cut}");

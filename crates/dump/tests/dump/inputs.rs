@@ -34,17 +34,17 @@ fn every_form_of_a_segment_reads_alike() {
         &["extract"],
         &["diff", plain.to_str().unwrap()],
     ] {
-        let expected = dump(with_path(args, &plain)).expect(0).out;
+        let expected = dump(with_path(args, &plain)).expect(0).unfolded();
         let expected = |name: &str| expected.replace(plain.to_str().unwrap(), name);
         for bytes in &forms {
             let path = scratch.file("any name", bytes);
             assert_eq!(
-                dump(with_path(args, &path)).expect(0).out,
+                dump(with_path(args, &path)).expect(0).unfolded(),
                 expected(path.to_str().unwrap())
             );
             for name in ["-", "/dev/stdin"] {
                 let ran = dump_with_input([args, &[name]].concat(), bytes).expect(0);
-                assert_eq!(ran.out, expected(name), "{args:?}");
+                assert_eq!(ran.unfolded(), expected(name), "{args:?}");
             }
         }
     }

@@ -12,6 +12,7 @@ mod extract;
 mod files;
 mod flags;
 mod follow;
+mod healthy;
 mod hex;
 mod index;
 mod inputs;

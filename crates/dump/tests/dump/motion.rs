@@ -72,7 +72,7 @@ fn no_command_fails_beside_an_engine_that_rolls() {
     let messages = std::thread::scope(|scope| {
         let appender = scope.spawn(|| append(&client, &stop));
         // A segment's name is the number of its first message.
-        let rolls = || dump(["ls", dir]).out.matches(".log").count() as u64;
+        let rolls = || dump(["ls", "--wide", dir]).out.matches(".log").count() as u64;
         until("three segments", rolls, |segments| *segments >= 3);
         let first = newest(dir);
         let rolls = campaign_size(24, 60);
@@ -84,6 +84,17 @@ fn no_command_fails_beside_an_engine_that_rolls() {
                 let may = match command[0] {
                     "diff" => ran.code < Some(2) || ran.err.contains("run the command again"),
                     "index" => ran.code < Some(2),
+                    // Retention may overtake a reader, which then names the offsets and nothing else.
+                    _ if ran.code == Some(1)
+                        && !["ls", "verify"].iter().any(|it| command.contains(it)) =>
+                    {
+                        let is_deletion = |line: &str| line.contains("were deleted before they");
+                        let is_notice = |line: &str| {
+                            line.contains(": ignored, ") || line.ends_with("after it was listed")
+                        };
+                        ran.err.lines().any(is_deletion)
+                            && ran.err.lines().all(|it| is_deletion(it) || is_notice(it))
+                    }
                     _ => ran.code == Some(0),
                 };
                 if !may {

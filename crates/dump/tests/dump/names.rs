@@ -58,6 +58,28 @@ fn names_select_partitions_of_an_open_or_closed_directory() {
 }
 
 #[test]
+fn a_topic_is_selected_as_ls_prints_it() {
+    let (scratch, engine) = written(false);
+    let follow = "follow --from start --limit 1";
+    for command in ["ls", "show", "stats", "offsets", "extract", "verify", follow] {
+        run(&scratch, &format!("{command} --topic lab/orders")).expect(0);
+        run(&scratch, &format!("{command} --topic shop/runs")).expect(2);
+    }
+    run(&scratch, "show --stream shop --topic lab/orders").expect(2);
+    let selected = |topic| payloads(&scratch, &format!("--topic {topic}"));
+    assert_eq!(selected("shop/orders"), "000 001");
+    assert_eq!(selected("1/0"), "100 101");
+    let catalog = engine.client().catalog();
+    catalog.rename_stream("lab", "a/b").wait().unwrap();
+    assert_eq!(selected("a/b/runs"), "100 101");
+    assert_eq!(selected(r#""a/b"/runs"#), "100 101");
+    // A topic's own name takes precedence.
+    catalog.create_topic("a/b", "shop/orders", TopicConfig::default()).wait().unwrap();
+    assert_eq!(selected("shop/orders"), "");
+    assert_eq!(selected("shop/orders --stream shop"), "000 001");
+}
+
+#[test]
 fn names_are_printed_and_cannot_drive_the_terminal() {
     const NAME: &str = "a/b\n\u{1b}[2J";
     let (scratch, engine) = written(false);
@@ -74,7 +96,7 @@ fn names_are_printed_and_cannot_drive_the_terminal() {
     }
     assert_eq!(one("stats --json").json()["messages"], 1);
     let log = scratch.path().join(format!("streams/0/topics/0/partitions/1/{:020}.log", 0));
-    assert!(dump(with_path(&["ls"], &log)).expect(0).out.contains(" shop/orders "));
+    assert!(dump(with_path(&["ls", "--wide"], &log)).expect(0).out.contains(" shop/orders "));
 }
 
 #[test]

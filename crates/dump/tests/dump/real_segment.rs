@@ -24,7 +24,8 @@ fn it_verifies_clean() {
 
 #[test]
 fn ls_counts_the_same() {
-    let ran = dump([OsStr::new("ls"), real_partition().as_os_str()]).expect(0);
+    let ran =
+        dump([OsStr::new("ls"), OsStr::new("--wide"), real_partition().as_os_str()]).expect(0);
     let line = ran.out.lines().nth(1).expect("a line below the title");
     let words: Vec<&str> = line.split_whitespace().collect();
     assert_eq!(words[..2], ["0", "1547"]);

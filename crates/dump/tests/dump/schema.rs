@@ -65,6 +65,7 @@ fn damaged_data() -> (Scratch, String) {
     let dir = "streams/0/topics/0/partitions/7";
     let mut first = Segment::new(7, 0, &[2, 3, 1]);
     first.bytes[first.batches[1].start + 320] ^= 1;
+    first.index.clear();
     first.write(&scratch, dir);
     let mut second = Segment::new(7, 6, &[2, 2]);
     scratch.file(&format!("{dir}/manifest"), &second.manifest_at(second.bytes.len()));

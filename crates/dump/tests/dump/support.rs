@@ -54,6 +54,11 @@ impl Ran {
         self.out.lines().map(parse).collect()
     }
 
+    /// Standard output without the line breaks that depend on the length of a path.
+    pub(crate) fn unfolded(&self) -> String {
+        self.out.replace(":\n          ", ": ")
+    }
+
     /// That the run ended with `code` and told people so in words, not in a panic.
     pub(crate) fn expect(self, code: i32) -> Ran {
         assert_eq!(self.code, Some(code), "{self:?}");
@@ -64,7 +69,10 @@ impl Ran {
 
 /// The binary under test.
 pub(crate) fn binary() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_corelog-dump"))
+    let mut command = Command::new(env!("CARGO_BIN_EXE_corelog-dump"));
+    // The help wraps to this width.
+    command.env_remove("COLUMNS");
+    command
 }
 
 /// Arguments and then a path.

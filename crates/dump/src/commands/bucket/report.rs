@@ -5,6 +5,7 @@ use std::fmt::{self, Display};
 use serde::Serialize;
 
 use crate::commands::verify::partition_report::Offsets;
+use crate::output::fold::Folded;
 use crate::output::units::Bytes;
 
 #[derive(Default, Serialize)]
@@ -59,17 +60,18 @@ impl Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { stream, topic, partition, incarnation, verdict, .. } = self;
         let Report { first_offset, next_offset, segment_count, .. } = self;
-        write!(
-            f,
+        let subject = format!(
             "{verdict:<9} stream {stream}, topic {topic}, partition {partition} (incarnation \
-             {incarnation}): first offset {first_offset}, next offset {next_offset}, \
-             {segment_count} segments, {}",
+             {incarnation})"
+        );
+        let mut details = format!(
+            "first offset {first_offset}, next offset {next_offset}, {segment_count} segments, {}",
             Bytes(self.bytes)
-        )?;
-        match self.unlisted_objects {
-            0 => writeln!(f)?,
-            count => writeln!(f, ", {count} unlisted objects")?,
+        );
+        if self.unlisted_objects > 0 {
+            details += &format!(", {} unlisted objects", self.unlisted_objects);
         }
+        writeln!(f, "{}", Folded(subject, details))?;
         for Segment { key, first_offset, next_offset, bytes, .. } in self.segments.iter().flatten()
         {
             let (last, bytes) = (next_offset - 1, Bytes(*bytes));

@@ -13,6 +13,9 @@ use clap::Args;
 /// The output lists the offsets that differ or are on one side only. Settings, users, consumer
 /// offsets and messages that either side has only in its bucket are not compared.
 ///
+/// After retention or new appends, a log differs from its backup. Use --shared to check only that
+/// the messages which both still have are the same.
+///
 /// Example: corelog-dump diff /var/lib/corelog /srv/corelog/monday
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
@@ -22,6 +25,10 @@ pub(crate) struct DiffArgs {
     /// What to compare it with.
     #[arg(value_name = "B")]
     pub(crate) b: PathBuf,
+    /// Do not count offsets as a difference if they are before the start or after the end of the
+    /// other log. They are still listed.
+    #[arg(long)]
+    pub(crate) shared: bool,
     /// Print one JSON document instead of text.
     #[arg(long)]
     pub(crate) json: bool,

@@ -5,7 +5,7 @@ mod tree;
 mod unread;
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchHeader, first_nonzero};
 use serde_json::{Value, json};
@@ -24,6 +24,7 @@ use crate::scan::headers::each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::seek::Index;
 use crate::scan::select::Selection;
+use crate::scan::tiered::local_manifest;
 use crate::scan::visit::Order;
 use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
@@ -52,31 +53,46 @@ pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure>
     session.gaps.get_or_insert_default();
     match (&a[..], &b[..], tree::pair([(&args.a, &a), (&args.b, &b)])) {
         ([a], [b], pairs) if pairs.as_ref().is_none_or(|it| it.len() > 1) => {
-            two_logs(session, a, b, args.json)
+            two_logs(session, a, b, args)?
         }
-        (.., Some(pairs)) => tree::run(session, &pairs, args.json),
+        (.., Some(pairs)) => tree::run(session, &pairs, args)?,
         _ => {
             let why = "does not correspond to the other path; pass two directories of the same \
                        level or, to compare single logs, one on each side";
-            Err(Failure::not_ours(&args.b, why))
+            return Err(Failure::not_ours(&args.b, why));
         }
     }
+    if args.a.is_dir() && args.b.is_dir() {
+        session
+            .say("not compared: names, settings, users, consumer groups and consumer offsets")?;
+    }
+    Ok(())
 }
 
 fn two_logs(
     session: &mut Session,
     a: &Partition,
     b: &Partition,
-    json: bool,
+    args: &DiffArgs,
 ) -> Result<(), Failure> {
     let compared = compare(session, a, b)?;
+    let pair = [Some(a), Some(b)];
+    if let Some((left, right)) = &compared.1 {
+        // Retention, eviction and journals change which batches are in an engine's segments, so
+        // segments that start or end at different offsets are compared by offset.
+        let is_engines = [a, b].iter().all(|it| it.whole && local_manifest(&it.dir).is_some());
+        let has_ended = left.place.is_none() || right.place.is_none();
+        if args.shared || is_engines && (has_ended || !start_together(a, b)) {
+            return tree::run(session, &[(Path::new(""), pair)].into(), args);
+        }
+        session.damage();
+    }
     report_omissions(session, a)?;
     report_omissions(session, b)?;
-    let pair = [Some(a), Some(b)];
     compare_gaps(session, pair);
     let not_compared = Evicted::of(pair);
     let is_equal = session.is_clean() && not_compared.is_empty();
-    if json {
+    if args.json {
         let mut document = document(&compared);
         document["equal"] = json!(is_equal);
         if !not_compared.is_empty() {
@@ -86,10 +102,23 @@ fn two_logs(
     }
     match &compared {
         (bytes, None) if is_equal => writeln!(session.out, "identical, {bytes} bytes")?,
+        (bytes, None) if session.is_clean() => {
+            writeln!(session.out, "all {bytes} compared bytes match")?
+        }
         (bytes, None) => writeln!(session.out, "incomplete comparison; {bytes} bytes match")?,
         (bytes, Some((a, b))) => as_text(session, *bytes, a, b)?,
     }
     Ok(not_compared.iter().try_for_each(|it| writeln!(session.out, "{it}"))?)
+}
+
+/// The offset in the name of the partition's first segment.
+fn first_base(partition: &Partition) -> Option<u64> {
+    partition.segments.first()?.named_offset
+}
+
+/// Whether the segments start at the same offset, so that their bytes line up.
+fn start_together(a: &Partition, b: &Partition) -> bool {
+    first_base(a) == first_base(b)
 }
 
 /// Reports the offsets of a partition that are not in its segments.
@@ -140,7 +169,6 @@ fn compare(session: &mut Session, a: &Partition, b: &Partition) -> Result<Compar
     if same {
         return Ok((left.compared, None));
     }
-    session.damage();
     Ok((left.compared, Some((left.named(session)?, right.named(session)?))))
 }
 

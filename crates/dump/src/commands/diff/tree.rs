@@ -12,10 +12,13 @@ use std::path::Path;
 use serde::Serialize;
 use serde_json::json;
 
+use super::args::DiffArgs;
 use super::unread::{Evicted, compare_gaps};
 use crate::failure::{Failure, Shown};
+use crate::output::fold::Folded;
 use crate::output::json;
 use crate::output::names::Names;
+use crate::output::units::Count;
 use crate::scan::cursor::Cursor;
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
@@ -37,11 +40,20 @@ enum Kind {
     Different,
 }
 
+/// Why the other side lacks some offsets although it has lost nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outside {
+    BeforeStart,
+    AfterEnd,
+}
+
 #[derive(Serialize)]
 struct Difference {
     kind: Kind,
     from: u64,
     to: u64,
+    #[serde(skip)]
+    outside: Option<Outside>,
 }
 
 #[derive(Default, Serialize)]
@@ -54,6 +66,9 @@ struct Comparison<'a> {
     differences: Vec<Difference>,
     more_differences: bool,
     not_compared: Vec<Evicted>,
+    /// Whether the logs differ at an offset that both should have.
+    #[serde(skip)]
+    has_conflict: bool,
 }
 
 /// Pairs the partitions, if both paths are directories at the same level above them.
@@ -70,17 +85,21 @@ pub(super) fn pair<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>
     (depth != Some(0) && depths.all(|other| Some(other) == depth)).then_some(pairs)
 }
 
-pub(super) fn run(session: &mut Session, pairs: &Pairs<'_>, json: bool) -> Result<(), Failure> {
+pub(super) fn run(
+    session: &mut Session,
+    pairs: &Pairs<'_>,
+    args: &DiffArgs,
+) -> Result<(), Failure> {
     let (mut all, mut first) = (Vec::new(), None);
     for (path, pair) in pairs {
         let comparison = compare(session, path, *pair)?;
         if !comparison.differences.is_empty() {
-            session.damage();
             first = first.or(pair[0].zip(pair[1]));
         }
-        if !json {
+        if !args.json {
             // A single log is reported in the same form at every directory level.
-            if let Some((a, b)) = first.filter(|_| pairs.len() == 1)
+            if let Some((a, b)) = first.filter(|_| pairs.len() == 1 && comparison.has_conflict)
+                && super::start_together(a, b)
                 && let (bytes, Some((a, b))) = super::compare(session, a, b)?
             {
                 super::as_text(session, bytes, &a, &b)?;
@@ -89,14 +108,26 @@ pub(super) fn run(session: &mut Session, pairs: &Pairs<'_>, json: bool) -> Resul
         }
         all.push(comparison);
     }
-    let is_equal = session.is_clean() && all.iter().all(|it| it.not_compared.is_empty());
+    let is_sound = session.is_clean() && !all.iter().any(|it| it.has_conflict);
+    let differing = all.iter().filter(|it| !it.differences.is_empty()).count();
+    if !is_sound || differing > 0 && !args.shared {
+        session.damage();
+    }
+    let is_equal = is_sound && differing == 0 && all.iter().all(|it| it.not_compared.is_empty());
     let bytes = all.iter().map(|it| it.identical_bytes).sum();
-    if json {
+    if args.json {
         let mut document = match first {
             Some((a, b)) => super::document(&super::compare(session, a, b)?),
             None => super::document(&(bytes, None)),
         };
         document["equal"] = json!(is_equal);
+        if let [only] = &all[..]
+            && only.path.is_empty()
+            && !only.not_compared.is_empty()
+        {
+            document["not_compared"] = json!(only.not_compared);
+        }
+        document["shared_equal"] = json!(is_sound);
         document["partitions"] = json!(all);
         return Ok(json::line(&mut session.out, &document)?);
     }
@@ -104,12 +135,28 @@ pub(super) fn run(session: &mut Session, pairs: &Pairs<'_>, json: bool) -> Resul
         return Ok(writeln!(session.out, "identical, {bytes} bytes")?);
     }
     let messages: u64 = all.iter().map(|it| it.identical_messages).sum();
-    let verdict = match all.iter().filter(|it| !it.differences.is_empty()).count() {
-        0 if is_equal => "identical logs in".to_owned(),
-        0 => "incomplete comparison of".to_owned(),
-        count => format!("logs differ in {count} of"),
+    let partitions = Count(all.len() as u64, "partition");
+    let matching = format!("{partitions}; {messages} messages match");
+    let verdict = match differing {
+        0 if is_equal => format!("identical logs in {matching}"),
+        _ if is_sound && messages == 0 => format!("no messages to compare in {partitions}"),
+        _ if is_sound => format!("all {messages} compared messages match in {partitions}"),
+        0 => format!("incomplete comparison of {matching}"),
+        count => format!("logs differ in {count} of {matching}"),
     };
-    Ok(writeln!(session.out, "{verdict} {} partitions; {messages} messages match", all.len())?)
+    writeln!(session.out, "{verdict}")?;
+    if is_sound && !session.is_clean() {
+        session.say("the logs cover different offsets; with --shared, that is not a difference")?;
+    }
+    Ok(())
+}
+
+/// The offsets that a log must have at least, locally or in its bucket.
+fn retained(partition: &Partition) -> Range<u64> {
+    match local_manifest(&partition.dir).filter(|_| partition.whole) {
+        Some(manifest) => manifest.log_start..manifest.local.mark.next_offset,
+        None => super::first_base(partition).map_or(0..0, |base| base..base),
+    }
 }
 
 fn compare<'a>(
@@ -127,6 +174,7 @@ fn compare<'a>(
         let manifest = side.and_then(|it| local_manifest(&it.dir));
         manifest.map_or(0..0, |it| it.log_start..it.local.first_offset)
     });
+    let retained = pair.map(|side| side.map_or(0..0, retained));
     let mut heads = [next(0)?, next(1)?];
     // Offsets below this are accounted for. The two sides may split them into batches differently.
     let mut done = 0;
@@ -144,6 +192,13 @@ fn compare<'a>(
             }
             Ordering::Equal => (Kind::Different, a.start..a.end.min(b.end), false),
         };
+        let other = usize::from(kind == Kind::OnlyInA);
+        let outside = if kind != Kind::Different && offsets.end <= retained[other].start {
+            Some(Outside::BeforeStart)
+        } else {
+            let has_ended = heads[other].is_none() && offsets.start >= retained[other].end;
+            has_ended.then_some(Outside::AfterEnd)
+        };
         done = done.max(offsets.end);
         match &heads {
             [Some(a), Some(b)] if a.header == b.header => {
@@ -151,7 +206,7 @@ fn compare<'a>(
                 result.identical_bytes += a.header.batch_length;
             }
             _ if in_other_bucket || offsets.is_empty() => {}
-            _ => result.add(kind, offsets),
+            _ => result.add(kind, offsets, outside),
         }
         for (side, head) in heads.iter_mut().enumerate() {
             if head.as_ref().is_some_and(|it| it.offsets().end <= done) {
@@ -164,31 +219,48 @@ fn compare<'a>(
 }
 
 impl Comparison<'_> {
-    fn add(&mut self, kind: Kind, Range { start: from, end: to }: Range<u64>) {
+    fn add(
+        &mut self,
+        kind: Kind,
+        Range { start: from, end: to }: Range<u64>,
+        outside: Option<Outside>,
+    ) {
+        self.has_conflict |= outside.is_none();
         let is_full = self.differences.len() == LISTED_MAX;
         match self.differences.last_mut() {
-            Some(last) if last.kind == kind && last.to == from => last.to = to,
+            Some(last) if (last.kind, last.to, last.outside) == (kind, from, outside) => {
+                last.to = to
+            }
             _ if is_full => self.more_differences = true,
-            _ => self.differences.push(Difference { kind, from, to }),
+            _ => self.differences.push(Difference { kind, from, to, outside }),
         }
     }
 
     fn print(&self, session: &mut Session) -> Result<(), Failure> {
         let names = self.names.map(|names| format!(" ({names})")).unwrap_or_default();
-        let path = Shown(Path::new(&self.path));
-        for Difference { kind, from, to } in &self.differences {
-            let what = match kind {
-                Kind::OnlyInA => "are only in A",
-                Kind::OnlyInB => "are only in B",
-                Kind::Different => "differ",
+        let subject = format!("{}{names}", Shown(Path::new(&self.path)));
+        let mut print = |details: String| match self.path.is_empty() {
+            true => writeln!(session.out, "{details}"),
+            false => writeln!(session.out, "{}", Folded(subject.clone(), details)),
+        };
+        for Difference { kind, from, to, outside } in &self.differences {
+            let (what, other) = match kind {
+                Kind::OnlyInA => ("are only in A", "B"),
+                Kind::OnlyInB => ("are only in B", "A"),
+                Kind::Different => ("differ", ""),
             };
-            writeln!(session.out, "{path}{names}: offsets {from} to {} {what}", to - 1)?;
+            let why = match outside {
+                Some(Outside::BeforeStart) => format!(" ({other} no longer retains them)"),
+                Some(Outside::AfterEnd) => format!(" ({other} ends before them)"),
+                None => String::new(),
+            };
+            print(format!("offsets {from} to {} {what}{why}", to - 1))?;
         }
         for evicted in &self.not_compared {
-            writeln!(session.out, "{path}{names}: {evicted}")?;
+            print(evicted.to_string())?;
         }
         if self.more_differences {
-            writeln!(session.out, "{path}{names}: further differences are not listed")?;
+            print("further differences are not listed".to_owned())?;
         }
         Ok(())
     }

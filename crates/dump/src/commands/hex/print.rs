@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::Look;
 use crate::failure::{Failure, Shown};
 use crate::output::annotate::{Part, Piece};
+use crate::output::fold;
 use crate::output::json::{self, Hex};
 use crate::output::style::Colour;
 use crate::session::Session;
@@ -18,6 +19,9 @@ use crate::session::Session;
 const SCHEMA: u64 = 1;
 
 const ROW_BYTES: usize = 16;
+
+/// The column at which values start, after the position, the bytes and the name of the field.
+const VALUE_COLUMN: usize = 81;
 
 /// Bytes of one piece that are printed without --all.
 const PIECE_BYTES_MAX: usize = 256;
@@ -197,33 +201,32 @@ impl<'s> Printer<'s> {
         let zeros = piece.value == "zero" && all.len() > ROW_BYTES;
         let rows: Vec<&[u8]> = if zeros { vec![&[]] } else { some.chunks(ROW_BYTES).collect() };
         let out = &mut self.session.out;
+        let mut value = fold::lines(&piece.value, fold::COLUMNS - VALUE_COLUMN);
         for (row, number) in rows.into_iter().zip(0..) {
             let at = self.base + (piece.at + number * ROW_BYTES) as u64;
             let digits = if zeros { format!("00 x {}", all.len()) } else { hex_row(row) };
-            write!(out, "  {at:>12}  {}", style.paint(colour, format!("{digits:<47}")))?;
+            write!(out, "{at:>10}  {}", style.paint(colour, format!("{digits:<47}")))?;
             if number == 0 {
-                let name = style.paint(Colour::Name, format!("{:<20}", piece.name));
-                write!(out, "  {name} {}", piece.value)?;
+                let name = style.paint(Colour::Name, format!("{:<19}", piece.name));
+                write!(out, "  {name} {}", value.next().unwrap_or_default())?;
             } else if is_text {
-                write!(out, "  {:<20}", "")?;
+                write!(out, "  {:<19}", "")?;
+            } else if let Some(line) = value.next() {
+                write!(out, "  {:<19} {line}", "")?;
             }
             if is_text {
                 write!(out, " {}", style.paint(colour, ascii_row(row)))?;
             }
             out.write_all(b"\n")?;
         }
+        value.try_for_each(|line| writeln!(out, "{:VALUE_COLUMN$}{line}", ""))?;
         if some.len() < all.len() && !zeros {
-            writeln!(
-                out,
-                "  {:>12}  {} more bytes (use --all to show)",
-                "",
-                all.len() - some.len()
-            )?;
+            writeln!(out, "{:>10}  {} more bytes (use --all to show)", "", all.len() - some.len())?;
         }
         if let Some(why) = &piece.wrong {
             let mark = "^^ ".repeat(all.len().min(ROW_BYTES));
-            let line = format!("{:<47}  invalid: {why}", mark.trim_end());
-            writeln!(out, "  {:>12}  {}", "", style.paint(Colour::Bad, line))?;
+            let line = format!("{}  invalid: {why}", mark.trim_end());
+            writeln!(out, "{:>10}  {}", "", style.paint(Colour::Bad, line))?;
         }
         Ok(())
     }

@@ -12,6 +12,7 @@ use super::args::JournalArgs;
 use super::report;
 use crate::commands::topic_args::add_names;
 use crate::failure::{Failure, Shown};
+use crate::output::fold::Folded;
 use crate::output::json::Seq;
 use crate::output::time::Utc;
 use crate::scan::durable::{self, Durable};
@@ -134,15 +135,21 @@ impl Display for Listing<'_> {
         let (journal, ring) = (self.journal, &self.journal.ring);
         write!(f, "{journal}")?;
         if let Some(head) = journal.valid_head() {
-            writeln!(
-                f,
-                "          head: sequence {}, shards {}, start {}, synced {}; \
-                 ring: synced {}, end {}",
+            let details = format!(
+                "sequence {}, shards {}, start {}, synced {}; ring: synced {}, end {}",
                 head.sequence, head.shards, head.start, head.synced, ring.synced, ring.end
-            )?;
+            );
+            writeln!(f, "{}", Folded("          head".to_owned(), details))?;
         }
         for part in &self.parts {
-            writeln!(f, "          {part}")?;
+            writeln!(f, "{}", part.summary("          "))?;
+        }
+        if self.with_records && !self.parts.is_empty() {
+            writeln!(
+                f,
+                "{:<10} {:>12} {:>16} {:>22} {:<27} {:>6} STATE",
+                "BYTE", "POSITION", "INCARNATION", "OFFSETS", "TIME", "BYTES"
+            )?;
         }
         for (record, state) in if self.with_records { self.records() } else { Vec::new() } {
             let condition = match (record.is_intact, journal.may_be_torn(record)) {
@@ -150,14 +157,13 @@ impl Display for Listing<'_> {
                 (false, true) => "torn",
                 (false, false) => "damaged",
             };
+            let offsets = format!("{}..{}", record.base_offset, end_offset(record));
             writeln!(
                 f,
-                "@{} position {} incarnation {} offsets {}..{} time {} bytes {} {condition} {}",
+                "@{:<9} {:>12} {:>16} {offsets:>22} {} {:>6} {condition} {}",
                 journal.byte_of(record.position),
                 record.position,
                 record.incarnation,
-                record.base_offset,
-                end_offset(record),
                 Utc(record.base_timestamp),
                 record.batch.len(),
                 state.word(),
@@ -191,16 +197,11 @@ impl Part<'_> {
         }
         object
     }
-}
 
-/// One line, without its end.
-impl Display for Part<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "incarnation {}", self.incarnation())?;
-        if let Some(Partition { dir, .. }) = self.partition {
-            write!(f, " {}", Shown(dir))?;
-        }
-        let mut separator = ":";
+    /// Describes the partition and how many of its records are in each state.
+    pub(super) fn summary(&self, indent: &str) -> Folded {
+        let dir = self.partition.map(|it| format!(" {}", Shown(&it.dir))).unwrap_or_default();
+        let mut details = Vec::new();
         for (state, label) in [
             (State::InSegment, " also in the segment"),
             (State::JournalOnly, " only in the journal"),
@@ -209,11 +210,8 @@ impl Display for Part<'_> {
             (State::NoPartition, " of a partition that is deleted, purged or without a manifest"),
             (State::Unknown, ""),
         ] {
-            if let Some(extent) = self.extent(state) {
-                write!(f, "{separator} {extent}{label}")?;
-                separator = ";";
-            }
+            details.extend(self.extent(state).map(|extent| format!("{extent}{label}")));
         }
-        Ok(())
+        Folded(format!("{indent}incarnation {}{dir}", self.incarnation()), details.join("; "))
     }
 }

@@ -135,7 +135,7 @@ fn messages(
             names: part.partition.and_then(|partition| partition.names.as_deref()),
         };
         if !shape.ndjson {
-            writeln!(session.out, "{part}")?;
+            writeln!(session.out, "{}", part.summary(""))?;
         }
         for record in part.records.iter().filter(|record| record.is_intact) {
             let printed = journal.with_batch(record, session.access, |at, batch| {

@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::failure::{Failure, Shown};
+use crate::output::fold::Folded;
 use crate::scan::journal::backlog::end_offset;
 use crate::scan::journal::file::{Head, Journal};
 use crate::scan::journal::set::Journals;
@@ -159,12 +160,13 @@ pub(crate) fn json(journal: &Journal) -> Value {
 impl Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (verdict, path) = (self.verdict().word(), Shown(&self.file.path));
-        write!(f, "{verdict:<9} {path}: journal, {}", state(self).replace('_', " "))?;
+        let mut details = format!("journal, {}", state(self).replace('_', " "));
         if let Some(head) = self.valid_head() {
             let (records, used, size) = (self.ring.records.len(), used_bytes(self), head.size);
-            write!(f, ", {records} records, {used} of {size} bytes used ({}%)", 100 * used / size)?;
+            let percent = 100 * used / size;
+            details += &format!(", {records} records, {used} of {size} bytes used ({percent}%)");
         }
-        writeln!(f)?;
+        writeln!(f, "{}", Folded(format!("{verdict:<9} {path}"), details))?;
         for fault in faults(self).take(LISTED_MAX) {
             writeln!(f, "          {fault}")?;
         }

@@ -10,7 +10,8 @@ use crate::commands::topic_args::TopicArgs;
 ///
 /// A segment is sealed if its partition has a later one, and active otherwise. An asterisk marks a
 /// segment that a process has locked. A row in state "journal" sums up the batches of the partition
-/// above it that are only in a journal.
+/// above it that are only in a journal. A "pending" index is normal: the engine writes the index of
+/// the active segment later.
 ///
 /// Example: corelog-dump ls /var/lib/corelog
 #[derive(Debug, Args)]
@@ -23,4 +24,7 @@ pub(crate) struct LsArgs {
     /// Print one JSON document instead of a table.
     #[arg(long)]
     pub(crate) json: bool,
+    /// Print the topic and file in every row, with microseconds and the number of trailing zeros.
+    #[arg(long, conflicts_with = "json")]
+    pub(crate) wide: bool,
 }

@@ -1,21 +1,22 @@
 //! `ls`: one line for each segment. Headers only; `verify` is what checks them.
 
 pub(crate) mod args;
+mod table;
 
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::Path;
 
 use corelog_format::{BatchHeader, FileKind, FormatError, parse_file_name};
 use serde_json::{Value, json};
 
+use self::table::Table;
 use crate::failure::{Failure, Shown};
-use crate::output::json::{self, Out};
-use crate::output::style::{Colour, Style};
-use crate::output::time::Utc;
+use crate::output::json;
 use crate::scan::coverage::Coverage;
+use crate::scan::durable::Durable;
 use crate::scan::headers::{Hopped, each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
-use crate::scan::journal::backlog::{Backlog, Extent};
+use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
 use crate::session::Session;
@@ -48,12 +49,13 @@ pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
     json: bool,
+    wide: bool,
 ) -> Result<(), Failure> {
-    let column = TopicColumn::fitting(partitions);
+    let mut table = Table::new(partitions, wide, session.style);
     if json {
         write!(session.out, "{{\"schema\":{SCHEMA},\"segments\":[")?;
     } else if partitions.iter().any(|partition| !partition.segments.is_empty()) {
-        title(&mut session.out, &column.cell(TopicColumn::TITLE), session.style)?;
+        table.title(&mut session.out)?;
     }
     let mut separator = "\n";
     let mut backlogs = Vec::new();
@@ -61,9 +63,9 @@ pub(crate) fn run(
         let backlog = Backlog::checked(session, partition, &(0..u64::MAX))?;
         let mut coverage =
             Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
-        let topic = column.cell(&or_dash(partition.names.as_ref()));
+        let durable = Durable::read(&partition.dir).map_or(Durable::nothing(), |(it, _)| it);
         for segment in &partition.segments {
-            let listed = look(session, partition, segment);
+            let listed = look(session, partition, segment, &durable);
             let counted = listed.as_ref().ok().filter(|it| it.broken.is_none());
             coverage.segment(session, segment, counted.map(|it| it.messages))?;
             let listed = match listed {
@@ -78,7 +80,7 @@ pub(crate) fn run(
                 separator = ",\n";
                 json::write(&mut session.out, &with_names(listed.json(), partition))?;
             } else {
-                listed.line(&mut session.out, &topic, session.style)?;
+                table.segment(&mut session.out, &listed)?;
             }
             if let Some(why) = listed.broken {
                 session.damage();
@@ -100,7 +102,9 @@ pub(crate) fn run(
                 });
                 json::write(&mut backlogs, &with_names(element, partition))?;
             }
-            Some((journal, extent)) => backlog_line(&mut session.out, &topic, journal, extent)?,
+            Some((journal, extent)) => {
+                table.backlog(&mut session.out, partition, journal, extent)?
+            }
             None => {}
         }
     }
@@ -114,27 +118,6 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// The column of names, which is left out if no partition has any.
-struct TopicColumn {
-    width: Option<usize>,
-}
-
-impl TopicColumn {
-    const TITLE: &str = "STREAM/TOPIC";
-    /// Longer names shift only their own rows.
-    const WIDTH_MAX: usize = 40;
-
-    fn fitting(partitions: &[Partition]) -> TopicColumn {
-        let names = partitions.iter().filter_map(|partition| partition.names.as_ref());
-        let longest = names.map(|names| names.to_string().chars().count()).max();
-        TopicColumn { width: longest.map(|it| it.clamp(Self::TITLE.len(), Self::WIDTH_MAX)) }
-    }
-
-    fn cell(&self, text: &str) -> String {
-        self.width.map(|width| format!("{text:width$} ")).unwrap_or_default()
-    }
-}
-
 fn with_names(mut object: Value, partition: &Partition) -> Value {
     if let Some(names) = &partition.names {
         object["stream_name"] = json!(names.stream_name);
@@ -143,36 +126,19 @@ fn with_names(mut object: Value, partition: &Partition) -> Value {
     object
 }
 
-/// The row for the batches of a partition that are only in `journal`.
-fn backlog_line(out: Out<'_>, topic: &str, journal: &Path, extent: Extent) -> io::Result<()> {
-    writeln!(
-        out,
-        "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} journal {topic}{}",
-        extent.first_offset,
-        extent.last_offset,
-        Utc(extent.first_timestamp).to_string(),
-        Utc(extent.last_timestamp).to_string(),
-        extent.bytes,
-        extent.batches,
-        extent.messages,
-        "-",
-        "-",
-        Shown(journal),
-    )
-}
-
 /// Looks at one segment.
 fn look<'a>(
     session: &mut Session,
     partition: &'a Partition,
     segment: &'a Segment,
+    durable: &Durable,
 ) -> Result<Listed<'a>, Failure> {
     let access = session.access;
     // Before the log: then it is not ahead of it merely because both grow.
-    let mut index = Some(IndexCheck::open(&segment.path, segment.links, access));
+    let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open(access)?;
     let (listed, unreadable) = source.again_if_cut(|source| {
-        let again = || IndexCheck::open(&segment.path, segment.links, access);
+        let again = || IndexCheck::open(segment, durable, access);
         count(source, partition, segment, index.take().unwrap_or_else(again))
     })?;
     if let Some(failure) = unreadable {
@@ -186,7 +152,7 @@ fn count<'a>(
     source: &mut Source,
     partition: &'a Partition,
     segment: &'a Segment,
-    mut index: IndexCheck,
+    mut index: IndexCheck<'_>,
 ) -> Result<(Listed<'a>, Option<Failure>), Failure> {
     let mut listed = Listed {
         partition,
@@ -237,23 +203,6 @@ fn names(dir: &Path) -> impl Iterator<Item = u64> {
     })
 }
 
-fn title(out: Out<'_>, topic: &str, style: Style) -> io::Result<()> {
-    let columns = format!(
-        "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} {:<7} {topic}FILE",
-        "BASE",
-        "LAST",
-        "FIRST TIME",
-        "LAST TIME",
-        "BYTES",
-        "BATCHES",
-        "MESSAGES",
-        "INDEX",
-        "TAIL",
-        "STATE"
-    );
-    writeln!(out, "{}", style.paint(Colour::Title, columns))
-}
-
 impl Listed<'_> {
     /// An empty segment still says where it begins, by its name.
     fn base(&self) -> Option<u64> {
@@ -268,35 +217,11 @@ impl Listed<'_> {
         if self.sealed { "sealed" } else { "active" }
     }
 
-    fn line(&self, out: Out<'_>, topic: &str, style: Style) -> io::Result<()> {
-        let tail = match &self.broken {
-            Some(_) => format!("broken@{}", self.end),
-            None if self.end < self.bytes => format!("{} zeros", self.bytes - self.end),
-            None => "-".to_string(),
-        };
-        let bad = |is: bool| if is { Colour::Bad } else { Colour::Dim };
-        writeln!(
-            out,
-            "{:>20} {:>20} {:<27} {:<27} {:>12} {:>9} {:>12} {:<7} {:<14} {:<7} {topic}{}",
-            or_dash(self.base()),
-            or_dash(self.last_offset()),
-            or_dash(self.first.map(|header| Utc(header.base_timestamp))),
-            or_dash(self.last.map(|header| Utc(header.base_timestamp))),
-            self.bytes,
-            self.batches,
-            self.messages,
-            style.paint(bad(self.index == IndexState::Bad), self.index.word()),
-            style.paint(bad(self.broken.is_some()), tail),
-            format!("{}{}", self.state(), if self.held { "*" } else { "" }),
-            Shown(&self.segment.path),
-        )
-    }
-
     fn json(&self) -> Value {
         let broken = self.broken.map(
             |why| json!({"position": self.end, "field": why.field, "detail": why.to_string()}),
         );
-        json!({
+        self.index.flag(json!({
             "path": self.segment.path.to_string_lossy(),
             "partition_id": self.partition.id,
             "base_offset": self.base(),
@@ -308,13 +233,9 @@ impl Listed<'_> {
             "messages": self.messages,
             "state": self.state(),
             "held": self.held,
-            "index": self.index.word(),
+            "index": self.index.of_file().word(),
             "zero_tail": if broken.is_some() { 0 } else { self.bytes - self.end },
             "broken": broken,
-        })
+        }))
     }
-}
-
-fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_string(), |value| value.to_string())
 }

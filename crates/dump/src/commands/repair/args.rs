@@ -44,9 +44,13 @@ pub(crate) struct IndexArgs {
 pub(crate) enum IndexCommand {
     /// Check each index against its log. Exits with 1 if any is missing, stale or invalid.
     ///
+    /// A "pending" index is normal: the engine writes the index of the active segment later.
+    ///
     /// Example: corelog-dump index check --json /var/lib/corelog
     Check(IndexCheckArgs),
     /// List missing, stale or invalid indexes, and rebuild them with --apply.
+    ///
+    /// With --apply, pending indexes are written too.
     ///
     /// Example: corelog-dump index rebuild --apply /var/lib/corelog/streams/0/topics/1/partitions/2
     Rebuild(IndexRebuildArgs),

@@ -10,7 +10,8 @@ use crate::failure::{Failure, Shown};
 use crate::output::json::{self, List};
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
-use crate::scan::index_check::beside;
+use crate::scan::durable::Durable;
+use crate::scan::index_check::{beside, may_be_unfinished};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::Partition;
@@ -20,8 +21,8 @@ const ENTRY: u64 = INDEX_ENTRY_LEN as u64;
 /// The version of the lines.
 const SCHEMA: u64 = 1;
 
-/// Prints the entries of each log's index, a line each. An index that is missing is said, and no
-/// failure. Memory does not grow with an index.
+/// Prints the entries of each log's index, one per line, in constant memory. An absent index gets a
+/// notice and is not an error.
 pub(crate) fn run(
     session: &mut Session,
     partitions: &[Partition],
@@ -42,7 +43,10 @@ pub(crate) fn run(
                 }
             }
             Err(failure) if failure.is_not_found() => {
-                session.say(format_args!("{}: missing", Shown(&path)))?;
+                let durable = path.parent().and_then(|dir| Durable::read(dir).ok());
+                let is_normal = durable.is_some_and(|(it, _)| may_be_unfinished(segment, &it));
+                let state = if is_normal { "not written yet" } else { "missing" };
+                session.say(format_args!("{}: {state}", Shown(&path)))?;
             }
             Err(failure) => session.fail(failure)?,
         }

@@ -338,8 +338,8 @@ impl Documents {
     }
 }
 
-/// `index check` and `index rebuild`: the index of each log, and with `rebuild` a new one where it
-/// is of no use.
+/// `index check` and `index rebuild`: reports the state of each index. A rebuild replaces the faulty
+/// ones, and also writes the pending ones.
 pub(crate) fn indexes(
     session: &mut Session,
     partitions: &[Partition],
@@ -347,6 +347,8 @@ pub(crate) fn indexes(
     rebuild: bool,
 ) -> Result<(), Failure> {
     let mut documents = Documents::begin(session, how, "indexes")?;
+    // The partitions of a data directory share its lock, so they would all report the same refusal.
+    session.suppress_repeats();
     for partition in partitions {
         let locks = match rebuild {
             true => locks(partition, how.apply)?,
@@ -361,29 +363,32 @@ pub(crate) fn indexes(
         };
         let (reports, _) = verify::partition_reports(session, partition)?;
         for report in reports {
-            let is_useful = match report.index {
-                IndexState::Ok => true,
-                IndexState::Missing => report.batches == 0,
-                IndexState::Stale | IndexState::Bad => false,
-            };
+            let is_faulty = report.index.is_faulty();
+            let is_wanted = is_faulty || report.index != IndexState::Ok && report.batches > 0;
             let mut made = false;
-            if let (false, true, Some(log)) = (is_useful, rebuild && how.apply, report.named_offset)
+            if let (true, true, Some(log)) = (is_wanted, rebuild && how.apply, report.named_offset)
             {
                 let place = Place::prepare(&partition.dir)?;
                 apply::reindex(&place, partition, log)?;
                 made = true;
             }
-            if !is_useful && !made {
+            if is_faulty && !made {
                 session.damage();
             }
-            if let (false, true, None) = (is_useful, rebuild, report.named_offset) {
+            if let (true, true, None) = (is_faulty, rebuild, report.named_offset) {
                 session.say(alone::unnamed(&report.path, report.first_offset))?;
             }
             let path = report.path.with_extension("index");
             let state = if made { "rebuilt" } else { report.index.word() };
             let (name, batches) = (path.to_string_lossy(), report.batches);
-            let json = || json!({"path": name, "index": state, "batches": batches});
-            let is_due = rebuild && !is_useful && !made && report.named_offset.is_some();
+            let json = || {
+                let object = |state| json!({"path": name, "index": state, "batches": batches});
+                match made {
+                    true => object(state),
+                    false => report.index.flag(object(report.index.of_file().word())),
+                }
+            };
+            let is_due = rebuild && is_faulty && !made && report.named_offset.is_some();
             let hint = if is_due { "; run with --apply to rebuild it" } else { "" };
             documents.push(session, json, &format!("{state:<9} {}{hint}\n", Shown(&path)))?;
         }

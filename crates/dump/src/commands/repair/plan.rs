@@ -149,7 +149,7 @@ pub(crate) fn plan(
         .filter(|(.., survey)| survey.is_whole())
         .flat_map(|(.., survey)| survey.runs.iter().map(|run| run.offsets.clone()))
         .collect();
-    let (mut plan, mut after) = (Plan::default(), Vec::new());
+    let (mut plan, mut after, mut pending) = (Plan::default(), Vec::new(), Vec::new());
     let mut mark_fits = durable.mark().is_none_or(|mark| mark.position == 0);
     let mut time_back_to = None;
     for (segment, named, mut survey) in files {
@@ -159,9 +159,8 @@ pub(crate) fn plan(
         mark_fits |= survey.mark_fits;
         time_back_to = time_back_to.max(survey.time_back_to);
         if survey.is_left(&mut plan, segment) || survey.is_whole() {
-            let useless = survey.index != IndexState::Ok && !survey.runs.is_empty();
-            if useless {
-                plan.reindex.push(named);
+            if survey.index != IndexState::Ok && !survey.runs.is_empty() {
+                if survey.index.is_faulty() { &mut plan.reindex } else { &mut pending }.push(named);
             }
             let run = survey.runs.first().map(|run| (run.offsets.start, run.last_timestamp));
             let end = survey.runs.last().map_or(named, |run| run.offsets.end);
@@ -204,6 +203,10 @@ pub(crate) fn plan(
     if plan.left.is_empty() {
         let lost = plan.lost.iter().filter_map(|lost| Some(lost.from..lost.to?));
         plan.gaps = lost.filter(|gap| !partition.dir.join(gap_file_name(gap)).exists()).collect();
+    }
+    // A pending index is no reason for a repair, but a repair may seal its segment.
+    if !plan.is_empty() {
+        plan.reindex.extend(pending);
     }
     Ok(plan)
 }
@@ -266,7 +269,7 @@ fn survey(
     (durable, access): (&Durable, Access),
     taken: &[Range<u64>],
 ) -> Result<Survey, Failure> {
-    let mut index = IndexCheck::open(&segment.path, segment.links, access);
+    let mut index = IndexCheck::open(segment, durable, access);
     let mut source = Source::open_whole(&segment.path, segment.links, access)?;
     let mut survey = Survey {
         verdict: Verdict::Clean,

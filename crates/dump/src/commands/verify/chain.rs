@@ -81,13 +81,13 @@ fn broken_chain(report: &Report, begins: Option<u64>) -> Fault {
 /// is on, end before that, though nothing of them is damaged.
 fn ends_before_the_mark(reports: &mut [Report], number: usize, dir: &Path, durable: &Durable) {
     let Some(Manifest { first_offset, mark, .. }) = durable.manifest() else { return };
-    let is_listed = |first| reports.iter().any(|report| report.named_offset == Some(first));
     let Some(report) = reports.get(number) else { return };
     let ends = if report.batches > 0 { report.next_offset() } else { Some(*first_offset) };
     let Some(ends) = ends.filter(|ends| mark.position == 0 && *ends < mark.segment) else { return };
-    // A log that has rolled since the listing goes on in a file that was not looked at.
-    let goes_on = !is_listed(ends) && is_file(&dir.join(segment_file_name(ends)));
-    if report.verdict == Verdict::Corrupt || goes_on || is_dropped(dir, ends) {
+    if report.verdict == Verdict::Corrupt
+        || has_rolled_at(reports, dir, ends)
+        || is_dropped(dir, ends)
+    {
         return;
     }
     let begins = mark.segment;
@@ -106,6 +106,12 @@ fn ends_before_the_mark(reports: &mut [Report], number: usize, dir: &Path, durab
     });
 }
 
+/// Whether the log continues at `offset` in a segment that was created after the listing.
+pub(super) fn has_rolled_at(reports: &[Report], dir: &Path, offset: u64) -> bool {
+    !reports.iter().any(|report| report.named_offset == Some(offset))
+        && is_file(&dir.join(segment_file_name(offset)))
+}
+
 /// Looked for on the disk, not in the list: it may have been created since the listing.
 fn is_file(path: &Path) -> bool {
     std::fs::symlink_metadata(path).is_ok_and(|about| about.is_file())
@@ -113,7 +119,12 @@ fn is_file(path: &Path) -> bool {
 
 /// True if the log now starts after `offset`. Retention stores the new start before it deletes a file.
 fn is_dropped(dir: &Path, offset: u64) -> bool {
-    Durable::read(dir).is_ok_and(|(now, _)| now.first_retained() > Some(offset))
+    offset < current_start(dir)
+}
+
+/// The first local offset according to the manifest as it is now, or 0 if that is unknown.
+pub(super) fn current_start(dir: &Path) -> u64 {
+    Durable::read(dir).ok().and_then(|(now, _)| now.first_retained()).unwrap_or(0)
 }
 
 /// The manifest says that a segment is part of the log, and it is not there.

@@ -291,7 +291,7 @@ fn finish(
     let Some(Gathered { work, mut about, mut reports }) = gathered else { return Ok(()) };
     if work.partition.whole {
         chain::hold_together(&mut reports, &work.partition.dir, work.durable());
-        about.conclude(&reports);
+        about.conclude(&reports, work.durable());
     }
     each(session, reports, about)
 }

@@ -9,9 +9,12 @@ use corelog_format::{Manifest, OffsetTable};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::commands::verify::chain::{current_start, has_rolled_at};
 use crate::commands::verify::report::Report;
 use crate::failure::Shown;
+use crate::output::fold::Folded;
 use crate::scan::coverage::AcceptedLosses;
+use crate::scan::durable::Durable;
 use crate::scan::journal::backlog::{Backlog, Extent};
 use crate::scan::records::{self, Home, ReferenceOffsets, SlotIs, Stored};
 use crate::scan::tiered::Tiered;
@@ -95,8 +98,8 @@ impl PartitionReport {
     }
 
     /// Draws the conclusions that take all files of the partition.
-    pub(crate) fn conclude(&mut self, reports: &[Report]) {
-        self.between(reports);
+    pub(crate) fn conclude(&mut self, reports: &[Report], durable: &Durable) {
+        self.between(reports, durable);
         if !self.holes.is_empty() {
             let losses = AcceptedLosses::read(&self.path);
             let is_accepted =
@@ -132,7 +135,8 @@ impl PartitionReport {
             );
             note("consumer_offsets_of_another_life", vec![why]);
         }
-        // What was stored beyond the log's end is clamped at the next opening.
+        // The next start clamps an offset that is beyond the end of the log. A running engine also
+        // serves messages from memory, so its consumers may be ahead of the files.
         let mark = self.manifest.value().map(|manifest| manifest.mark.next_offset);
         let end = reports.iter().filter_map(Report::next_offset).max().max(mark);
         let journaled = self.backlog.as_ref().map(|(_, extent)| extent.last_offset + 1);
@@ -141,14 +145,16 @@ impl PartitionReport {
         let highest = stored.map(|entry| entry.offset).max().max(self.reference.highest);
         if let (Some(highest), Some(end)) = (highest, end)
             && highest >= end.max(1)
+            && !reports.iter().any(Report::is_in_use)
         {
             let why = format!("consumer offset {highest} is stored, but the log ends before {end}");
             note("consumer_offset_beyond_the_end", vec![why]);
         }
     }
 
-    /// Holes and overlaps, from what each file holds.
-    fn between(&mut self, reports: &[Report]) {
+    /// Finds holes and overlaps between the files. `durable` was read before them. A running engine
+    /// may since have deleted old segments and created new ones, and neither leaves a hole.
+    fn between(&mut self, reports: &[Report], durable: &Durable) {
         // The log begins where the manifest says.
         let mut next = self.manifest.value().map(|manifest| manifest.first_offset);
         let begins = reports.iter().filter_map(|report| report.first_offset).min();
@@ -156,6 +162,7 @@ impl PartitionReport {
             // Leftovers below it, which are findings of their own.
             next = None;
         }
+        let start = current_start(&self.path);
         for report in reports {
             for lost in &report.lost {
                 push(&mut self.holes, *lost);
@@ -164,8 +171,8 @@ impl PartitionReport {
                 continue;
             };
             match next {
-                Some(next) if first > next => {
-                    push(&mut self.holes, Offsets { from: next, to: Some(first) });
+                Some(next) if first > next.max(start) => {
+                    push(&mut self.holes, Offsets { from: next.max(start), to: Some(first) });
                 }
                 Some(next) if first < next => {
                     let to = next.min(last.saturating_add(1));
@@ -175,11 +182,12 @@ impl PartitionReport {
             }
             next = next.max(last.checked_add(1));
         }
-        // And it reaches at least to the mark, wherever that stands.
-        let mark = self.manifest.value().map(|manifest| manifest.mark.next_offset);
+        // The log must reach at least to the durable mark.
+        let mark = durable.mark().map(|mark| mark.next_offset);
         let is_said = self.holes.iter().any(|hole| hole.to.is_none());
-        if let (Some(from), Some(to), false) = (next, mark, is_said)
+        if let (Some(from), Some(to), false) = (next.map(|it| it.max(start)), mark, is_said)
             && from < to
+            && !has_rolled_at(reports, &self.path, from)
         {
             push(&mut self.holes, Offsets { from, to: Some(to) });
         }
@@ -281,14 +289,13 @@ impl Display for PartitionReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = Shown(&self.path);
         if let Some((_, extent)) = &self.backlog {
-            writeln!(f, "journal   {path}: {extent} only in the journal")?;
+            let details = format!("{extent} only in the journal");
+            writeln!(f, "{}", Folded(format!("journal   {path}"), details))?;
         }
         if !self.bucket_only.is_empty() {
             let (first, last) = (self.bucket_only.start, self.bucket_only.end - 1);
-            writeln!(
-                f,
-                "bucket    {path}: offsets {first} to {last} only in the bucket, not checked"
-            )?;
+            let details = format!("offsets {first} to {last} only in the bucket, not checked");
+            writeln!(f, "{}", Folded(format!("bucket    {path}"), details))?;
         }
         for (what, list) in [("lost or unreadable", &self.holes), ("stored twice", &self.overlaps)]
         {

@@ -9,13 +9,18 @@ use serde_json::{Value, json};
 
 use crate::commands::verify::partition_report::Offsets;
 use crate::failure::Shown;
+use crate::output::fold::Folded;
 use crate::output::json::Text;
+use crate::output::units::Count;
 use crate::scan::index_check::IndexState;
 use crate::scan::walk::{Level, Verdict};
 
 /// Faults, and findings, that are kept of one file; of the rest only the number. A hostile file
 /// may have one for every few hundred bytes.
 const KEPT_MAX: usize = 1_000;
+
+/// The finding for a file that another process has locked, as a running engine does.
+pub(super) const HELD: &str = "held";
 
 /// The report on one file.
 #[derive(Debug)]
@@ -75,6 +80,11 @@ impl Report {
             not_checked: Vec::new(),
             unreadable_bytes: 0,
         }
+    }
+
+    /// Whether another process has the file locked.
+    pub(super) fn is_in_use(&self) -> bool {
+        self.findings.kept.iter().any(|it| it.what == HELD)
     }
 
     /// The offset that the next segment should begin with, if this file says one.
@@ -230,7 +240,7 @@ pub(crate) fn json(report: &Report) -> Value {
             findings.push(finding_json(&Finding { what, place: None, detail }));
         }
     }
-    json!({
+    report.index.flag(json!({
         "path": report.path.to_string_lossy(),
         "verdict": report.verdict.word(),
         "batches": report.batches,
@@ -239,12 +249,12 @@ pub(crate) fn json(report: &Report) -> Value {
         "last_offset": report.last_offset,
         "bytes": report.bytes,
         "zero_tail": report.zero_tail,
-        "index": report.index.word(),
+        "index": report.index.of_file().word(),
         "findings": findings,
         "faults": Value::from_iter(report.faults.kept.iter().map(fault_json)),
         "level": report.level.word(),
         "not_checked": Value::from_iter(report.not_checked.iter().map(unchecked_json)),
-    })
+    }))
 }
 
 fn finding_json(Finding { what, place, detail }: &Finding) -> Value {
@@ -279,17 +289,21 @@ fn unchecked_json(Unchecked { what, range, detail }: &Unchecked) -> Value {
 /// The report for people: a line, and one for each fault and finding.
 impl Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let path = Shown(&self.path);
-        write!(f, "{:<9} {path}: {} batches", self.verdict.word(), self.batches)?;
-        write!(f, ", {} messages", self.messages)?;
+        let (batches, messages) = (Count(self.batches, "batch"), Count(self.messages, "message"));
+        let mut details = format!("{batches}, {messages}");
         if let (Some(first), Some(last)) = (self.first_offset, self.last_offset) {
-            write!(f, ", offsets {first} to {last}")?;
+            details += &format!(", offsets {first} to {last}");
         }
-        write!(f, ", {} bytes", self.bytes)?;
+        details += &format!(", {} bytes", self.bytes);
         if self.zero_tail > 0 {
-            write!(f, " ({} trailing zeros)", self.zero_tail)?;
+            details += &format!(" ({} trailing zeros)", self.zero_tail);
         }
-        writeln!(f, ", index {}", self.index.word())?;
+        details += &format!(", index {}", self.index.word());
+        if self.is_in_use() {
+            details += ", in use";
+        }
+        let subject = format!("{:<9} {}", self.verdict.word(), Shown(&self.path));
+        writeln!(f, "{}", Folded(subject, details))?;
         for fault in &self.faults.kept {
             write!(f, "          damage at {}", fault.position)?;
             if let Some(offset) = fault.offset {
@@ -304,7 +318,7 @@ impl Display for Report {
         if self.faults.more > 0 {
             writeln!(f, "          and damage at {} more positions", self.faults.more)?;
         }
-        for finding in &self.findings.kept {
+        for finding in self.findings.kept.iter().filter(|it| it.what != HELD) {
             write!(f, "          finding: {}", finding.detail)?;
             match finding.place {
                 Some((position, offset)) => writeln!(f, " (at {position}, offset {offset})")?,

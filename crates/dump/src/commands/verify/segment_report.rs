@@ -4,7 +4,7 @@
 use corelog_format::{BatchHeader, Findings};
 
 use crate::commands::verify::partition_report::Offsets;
-use crate::commands::verify::report::{Fault, Finding, Report, Unchecked};
+use crate::commands::verify::report::{Fault, Finding, HELD, Report, Unchecked};
 use crate::failure::Failure;
 use crate::scan::durable::{Durable, known};
 use crate::scan::index_check::{IndexCheck, IndexState};
@@ -24,11 +24,11 @@ pub(crate) fn segment_report(
     level: Level,
 ) -> Result<Report, Failure> {
     // Before the log: then it is not ahead of it merely because both grow.
-    let mut index = Some(IndexCheck::open(&segment.path, segment.links, access));
+    let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open_whole(access)?;
     let known = known(partition, segment, durable);
     source.again_if_cut(|source| {
-        let again = || IndexCheck::open(&segment.path, segment.links, access);
+        let again = || IndexCheck::open(segment, durable, access);
         report_of(source, segment, index.take().unwrap_or_else(again), known, level)
     })
 }
@@ -36,7 +36,7 @@ pub(crate) fn segment_report(
 fn report_of(
     source: &mut Source,
     segment: &Segment,
-    mut index: IndexCheck,
+    mut index: IndexCheck<'_>,
     known: Known,
     level: Level,
 ) -> Result<Report, Failure> {
@@ -71,7 +71,7 @@ fn report_of(
     }
     if source.is_live() {
         let detail = "another process has this file locked and may be writing its tail";
-        report.note("held", detail.to_string());
+        report.note(HELD, detail.to_string());
     }
     report.not_checked = unchecked(source, known, &report, walked.unchecked_from);
     report.unreadable(source);
@@ -94,7 +94,7 @@ fn unchecked(
         Level::Batch => add("frame_checksums", None, "frame checksums (level batch)"),
         Level::Full => {}
     }
-    if report.index == IndexState::Missing {
+    if report.index.of_file() == IndexState::Missing {
         add("index", None, "index: the file is missing");
     }
     if known.partition_id.is_none() {

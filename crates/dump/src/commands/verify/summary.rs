@@ -6,6 +6,8 @@ use serde::Serialize;
 
 use super::partition_report::PartitionReport;
 use super::report::Report;
+use crate::output::fold::Folded;
+use crate::output::units::Count;
 use crate::scan::walk::Verdict;
 use crate::session::Session;
 
@@ -35,26 +37,24 @@ impl Summary {
 
     /// Avoids the words of the verdicts, which scripts search for.
     pub(super) fn print(&self, session: &mut Session) -> io::Result<()> {
-        let Summary { partitions, segments, messages, .. } = self;
+        let partitions = Count(self.partitions, "partition");
+        let segments = Count(self.segments, "segment");
+        let messages = Count(self.messages, "message");
         let result = match (session.has_failed(), session.is_clean()) {
             (true, _) => "incomplete",
             (_, true) => "passed",
             (_, false) => "failed",
         };
-        let out = &mut session.out;
-        write!(
-            out,
-            "summary   {result}: {partitions} partitions, {segments} segments, {messages} messages"
-        )?;
+        let mut totals = format!("{partitions}, {segments}, {messages}");
         for (count, what) in [
             (self.damaged_partitions, "damaged partitions"),
             (self.accepted_losses, "accepted losses"),
             (self.bucket_only_offsets, "unchecked offsets in the bucket"),
         ] {
             if count > 0 {
-                write!(out, "; {what}: {count}")?;
+                totals += &format!("; {what}: {count}");
             }
         }
-        writeln!(out)
+        writeln!(session.out, "{}", Folded(format!("summary   {result}"), totals))
     }
 }

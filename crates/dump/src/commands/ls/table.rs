@@ -1,0 +1,154 @@
+//! The text output of `ls`.
+//!
+//! By default, a heading names the directory and topic of the rows below it, so that the rows fit
+//! 120 columns. With `--wide`, every row is complete in itself.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use corelog_format::segment_file_name;
+
+use super::Listed;
+use crate::failure::Shown;
+use crate::output::fold::Folded;
+use crate::output::json::Out;
+use crate::output::style::{Colour, Style};
+use crate::output::time::Utc;
+use crate::scan::journal::backlog::Extent;
+use crate::source::discover::Partition;
+
+const TITLES: [&str; 10] = [
+    "BASE",
+    "LAST",
+    "FIRST TIME",
+    "LAST TIME",
+    "BYTES",
+    "BATCHES",
+    "MESSAGES",
+    "INDEX",
+    "TAIL",
+    "STATE",
+];
+const TOPIC_TITLE: &str = "STREAM/TOPIC";
+/// Longer names shift only their own rows.
+const TOPIC_WIDTH_MAX: usize = 40;
+
+pub(super) struct Table {
+    is_wide: bool,
+    style: Style,
+    /// The width of the column of names, which is left out if no partition has any.
+    topic_width: Option<usize>,
+    /// The path in the most recent heading.
+    heading: Option<PathBuf>,
+}
+
+impl Table {
+    pub(super) fn new(partitions: &[Partition], is_wide: bool, style: Style) -> Table {
+        let names = partitions.iter().filter_map(|partition| partition.names.as_ref());
+        let longest = names.map(|names| names.to_string().chars().count()).max();
+        let topic_width = longest.map(|it| it.clamp(TOPIC_TITLE.len(), TOPIC_WIDTH_MAX));
+        Table { is_wide, style, topic_width, heading: None }
+    }
+
+    pub(super) fn title(&self, out: Out<'_>) -> io::Result<()> {
+        let row = self.row(TITLES.map(String::from), [false; 2], TOPIC_TITLE, Path::new("FILE"));
+        writeln!(out, "{}", self.style.paint(Colour::Title, row))
+    }
+
+    pub(super) fn segment(&mut self, out: Out<'_>, listed: &Listed<'_>) -> io::Result<()> {
+        let (partition, file) = (listed.partition, &listed.segment.path);
+        // A file gets a heading of its own unless its name follows from its row.
+        let is_implied = partition.whole
+            && listed.base().is_some_and(|base| file.ends_with(segment_file_name(base)));
+        self.heading(out, partition, if is_implied { &partition.dir } else { file })?;
+        let tail = match listed.broken {
+            Some(_) => format!("broken@{}", listed.end),
+            None if listed.end >= listed.bytes => "-".to_owned(),
+            None if self.is_wide => format!("{} zeros", listed.bytes - listed.end),
+            None => "zeros".to_owned(),
+        };
+        let cells = [
+            or_dash(listed.base()),
+            or_dash(listed.last_offset()),
+            or_dash(listed.first.map(|header| self.time(header.base_timestamp))),
+            or_dash(listed.last.map(|header| self.time(header.base_timestamp))),
+            listed.bytes.to_string(),
+            listed.batches.to_string(),
+            listed.messages.to_string(),
+            listed.index.word().to_owned(),
+            tail,
+            format!("{}{}", listed.state(), if listed.held { "*" } else { "" }),
+        ];
+        let faults = [listed.index.is_faulty(), listed.broken.is_some()];
+        writeln!(out, "{}", self.row(cells, faults, &or_dash(partition.names.as_ref()), file))
+    }
+
+    /// Prints the row for the batches of a partition that are only in `journal`.
+    pub(super) fn backlog(
+        &mut self,
+        out: Out<'_>,
+        partition: &Partition,
+        journal: &Path,
+        extent: Extent,
+    ) -> io::Result<()> {
+        self.heading(out, partition, &partition.dir)?;
+        let cells = [
+            extent.first_offset.to_string(),
+            extent.last_offset.to_string(),
+            self.time(extent.first_timestamp),
+            self.time(extent.last_timestamp),
+            extent.bytes.to_string(),
+            extent.batches.to_string(),
+            extent.messages.to_string(),
+            "-".to_owned(),
+            "-".to_owned(),
+            "journal".to_owned(),
+        ];
+        let topic = or_dash(partition.names.as_ref());
+        writeln!(out, "{}", self.row(cells, [false; 2], &topic, journal))
+    }
+
+    fn heading(&mut self, out: Out<'_>, partition: &Partition, path: &Path) -> io::Result<()> {
+        if self.is_wide || self.heading.as_deref() == Some(path) {
+            return Ok(());
+        }
+        self.heading = Some(path.to_owned());
+        let text = match &partition.names {
+            Some(names) => Folded(Shown(path).to_string(), names.to_string()).to_string(),
+            None => format!("{}:", Shown(path)),
+        };
+        writeln!(out, "{}", self.style.paint(Colour::Name, text))
+    }
+
+    fn time(&self, timestamp: u64) -> String {
+        let text = Utc(timestamp).to_string();
+        match text.split_once('.') {
+            Some((seconds, _)) if !self.is_wide => format!("{seconds}Z"),
+            _ => text,
+        }
+    }
+
+    /// Lays out one row. `faults` says whether to highlight the index and the tail.
+    fn row(&self, cells: [String; 10], faults: [bool; 2], topic: &str, file: &Path) -> String {
+        let [base, last, from, to, bytes, batches, messages, index, tail, state] = cells;
+        let [index, tail] = [(index, faults[0]), (tail, faults[1])].map(|(text, is_fault)| {
+            if is_fault { self.style } else { Style::default() }.paint(Colour::Bad, text)
+        });
+        if !self.is_wide {
+            return format!(
+                "{base:>12} {last:>12} {from:<20} {to:<20} {bytes:>10} {batches:>8} {messages:>9} \
+                 {index:<7} {tail:<5} {state}"
+            );
+        }
+        let topic = self.topic_width.map(|width| format!("{topic:width$} ")).unwrap_or_default();
+        format!(
+            "{base:>20} {last:>20} {from:<27} {to:<27} {bytes:>12} {batches:>9} {messages:>12} \
+             {index:<7} {tail:<14} {state:<7} {topic}{}",
+            Shown(file)
+        )
+    }
+}
+
+fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}

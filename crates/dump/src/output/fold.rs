@@ -1,0 +1,38 @@
+//! Keeps the lines of reports within a fixed width, without dropping any text.
+
+use std::fmt::{self, Display};
+
+/// The width that tables and reports are laid out for.
+pub(crate) const COLUMNS: usize = 120;
+
+/// The width of the column of verdicts, and the indentation of the lines below a verdict.
+const INDENT: usize = 10;
+
+/// Prints as `subject: details`. If that is too wide, the details go on indented lines of their own.
+/// The subject is never split, so that a path in it can be copied.
+pub(crate) struct Folded(pub(crate) String, pub(crate) String);
+
+impl Display for Folded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Folded(subject, details) = self;
+        let line = format!("{subject}: {details}");
+        if line.chars().count() <= COLUMNS {
+            return f.write_str(&line);
+        }
+        write!(f, "{subject}:")?;
+        lines(details, COLUMNS - INDENT).try_for_each(|line| write!(f, "\n{:INDENT$}{line}", ""))
+    }
+}
+
+/// Splits `text` into lines of at most `width` characters, if possible after a clause or a word.
+pub(crate) fn lines(text: &str, width: usize) -> impl Iterator<Item = &str> {
+    let mut rest = Some(text);
+    std::iter::from_fn(move || {
+        let text = rest.take()?;
+        let Some((limit, _)) = text.char_indices().nth(width) else { return Some(text) };
+        let space_in = |gap: &str| Some(text[..limit].rfind(gap)? + gap.len() - 1);
+        let space = ["; ", ", ", " "].into_iter().find_map(space_in);
+        rest = Some(&text[space.map_or(limit, |at| at + 1)..]);
+        Some(&text[..space.unwrap_or(limit)])
+    })
+}

@@ -1,0 +1,288 @@
+//! Healthy data directories raise no alarm in any command, and damage to them still does.
+
+use std::fs;
+use std::path::Path;
+
+use corelog::consumers::ConsumerKey;
+use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
+use corelog_format::{index_file_name, segment_file_name};
+use corelog_testkit::{archive, copy_at_one_moment};
+
+use crate::schema::assert_fits;
+use crate::support::{Ran, Scratch, Segment, binary};
+
+/// Commands run in the scratch directory, so they print paths of this realistic length.
+const DATA: &str = "var/lib/corelog/production";
+const PARTITION: &str = "streams/0/topics/0/partitions/0";
+const FIRST: PartitionId = PartitionId::new(0, 0, 0);
+
+const ALARMS: &str = "missing stale bad broken corrupt damage torn lost invalid differ incomplete \
+                      fail finding warning error ignor needs";
+
+/// The commands that work on any data directory.
+const READERS: &[&str] = &[
+    "ls",
+    "verify",
+    "index check",
+    "index show",
+    "show",
+    "show --messages",
+    "show --reverse",
+    "stats",
+    "offsets",
+    "journal --records",
+    "journal --messages",
+    "extract --pipe cat",
+    "follow --from start --limit 0",
+];
+/// `repair` refuses a directory whose journal has records, and both refuse one that is in use.
+const REPAIRS: &[&str] = &["index rebuild", "repair"];
+
+fn run(scratch: &Scratch, words: &str) -> Ran {
+    let output = binary().current_dir(scratch.path()).args(words.split(' ')).output().unwrap();
+    let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
+    Ran { code: output.status.code(), out, err }
+}
+
+/// Runs the commands on `dir`, and checks their exit codes, wording and width.
+fn assert_calm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
+    let mut faults = Vec::new();
+    // `follow` needs at least one partition.
+    for command in commands.iter().filter(|it| state != "new" || !it.starts_with("follow")) {
+        let Ran { code, mut out, err } = run(scratch, &format!("{command} {dir}"));
+        if command.starts_with("extract") {
+            out.clear();
+        }
+        let is_alarm = |word: &str| ALARMS.split(' ').any(|alarm| word.starts_with(alarm));
+        let alarm = out.lines().chain(err.lines()).find(|line| line.split(' ').any(is_alarm));
+        // Batches and messages are printed one per line, however long that is.
+        let is_table = !command.starts_with("show") && !command.ends_with("--messages");
+        let wide = out.lines().find(|line| is_table && line.chars().count() > 120);
+        if (code, alarm, wide) != (Some(0), None, None) {
+            faults.push(format!("{command}: {code:?}, alarm {alarm:?}, too wide {wide:?}; {err}"));
+        }
+    }
+    assert!(faults.is_empty(), "{state}, {dir}: {faults:#?}");
+}
+
+fn open(scratch: &Scratch, has_journal: bool) -> Engine {
+    let dir = scratch.path().join(DATA);
+    fs::create_dir_all(&dir).unwrap();
+    let builder = Engine::builder(dir).shards(1).journal_bytes(256 << 10);
+    builder.journal_above(0).journal(has_journal).open().unwrap()
+}
+
+fn create(engine: &Engine) {
+    let config = TopicConfig { partitions: 2, segment_bytes: 1 << 20, ..TopicConfig::default() };
+    engine.client().catalog().ensure_topic("webshop", "order-events", config).wait().unwrap();
+}
+
+fn append(engine: &Engine, batches: usize, bytes: usize, ack: Ack) {
+    for _ in 0..batches {
+        let batch = BatchBuilder::build([Message::new(&vec![b'x'; bytes]).id(u128::MAX)]).unwrap();
+        engine.client().append_blocking(FIRST, batch, ack).unwrap();
+    }
+}
+
+/// Writes segments that start at the offsets 0, 2 and 4.
+fn roll(engine: &Engine) {
+    create(engine);
+    append(engine, 5, 600_000, Ack::Durable);
+}
+
+#[test]
+fn no_command_raises_an_alarm_on_a_running_killed_or_closed_engine_or_its_backup() {
+    type Prepare = fn(&Engine);
+    let states: [(&str, bool, Prepare); 5] = [
+        ("unsynced", false, |engine| {
+            create(engine);
+            append(engine, 2, 5, Ack::Written);
+        }),
+        ("new", false, |_| ()),
+        ("without messages", false, create),
+        ("trimmed", false, |engine| {
+            roll(engine);
+            engine.client().delete_segments(FIRST, 1).wait().unwrap();
+        }),
+        ("journaled", true, |engine| {
+            create(engine);
+            append(engine, 3, 5, Ack::Durable);
+            let client = engine.client();
+            let (.., group) = client.catalog().create_group(0, 0, "billing").wait().unwrap();
+            client.store_offset(FIRST, ConsumerKey::group(group), 1, Ack::Durable).wait().unwrap();
+        }),
+    ];
+    for (state, has_journal, prepare) in states {
+        let scratch = Scratch::new();
+        let engine = open(&scratch, has_journal);
+        prepare(&engine);
+        fs::create_dir(scratch.path().join("killed")).unwrap();
+        copy_at_one_moment(&scratch.path().join(DATA), &scratch.path().join("killed"));
+        assert_calm(state, &scratch, READERS, DATA);
+        engine.client().backup(&scratch.path().join("backup")).wait().unwrap();
+        engine.close_blocking().unwrap();
+        for dir in ["killed", DATA, "backup"] {
+            let repairs = if has_journal && dir == "killed" { &REPAIRS[..1] } else { REPAIRS };
+            assert_calm(state, &scratch, &[READERS, repairs, &["diff backup"]].concat(), dir);
+        }
+        if has_journal {
+            let diff = format!("diff killed/{PARTITION}");
+            assert_calm(
+                state,
+                &scratch,
+                &[&diff, "hex --offset 0"],
+                &format!("{DATA}/{PARTITION}"),
+            );
+        }
+    }
+}
+
+#[test]
+fn no_command_raises_an_alarm_on_the_directories_of_earlier_releases() {
+    for (state, home, name) in [
+        ("single", "engine", "format-2"),
+        ("journaled", "engine", "format-3"),
+        ("tiered", "tier", "format-4"),
+        ("tiered and restored", "tier", "format-4-restored"),
+        ("cluster", "broker", "format-5"),
+        ("trimmed cluster", "broker", "format-6"),
+    ] {
+        let scratch = Scratch::new();
+        let file = format!("../{home}/tests/fixtures/{name}.tar.gz");
+        archive::extract(&Path::new(env!("CARGO_MANIFEST_DIR")).join(file), scratch.path());
+        for dir in ["closed", "killed"] {
+            let has_records = (state, dir) == ("journaled", "killed");
+            let repairs = if has_records { &REPAIRS[..1] } else { REPAIRS };
+            let diff = format!("diff {dir}");
+            assert_calm(state, &scratch, &[READERS, repairs, &[&diff]].concat(), dir);
+            if home == "tier" {
+                let commands = ["bucket", "bucket --verify --segments"];
+                assert_calm(state, &scratch, &commands, &format!("{dir}-bucket"));
+            }
+        }
+    }
+}
+
+#[test]
+fn large_offsets_fit_the_tables() {
+    let scratch = Scratch::new();
+    let dir = format!("{DATA}/streams/12/topics/345/partitions/678");
+    let mut segment = Segment::new(678, 123_456_789_012, &[1000, 1000]);
+    segment.bytes.resize(1 << 20, 0);
+    segment.write(&scratch, &dir);
+    let commands = ["ls", "verify", "stats", "index check", "hex --offset 123456789012"];
+    assert_calm("large", &scratch, &commands, &dir);
+}
+
+/// A command sees this state if retention overtakes it.
+#[test]
+fn segments_that_retention_is_deleting_are_not_a_loss() {
+    let scratch = Scratch::new();
+    let engine = open(&scratch, false);
+    roll(&engine);
+    let oldest = scratch.path().join(DATA).join(PARTITION).join(segment_file_name(0));
+    let bytes = fs::read(&oldest).unwrap();
+    engine.client().delete_segments(FIRST, 2).wait().unwrap();
+    engine.close_blocking().unwrap();
+    fs::write(oldest, bytes).unwrap();
+    let document = run(&scratch, &format!("verify --json {DATA}")).expect(0).json();
+    assert_eq!(document["partitions"][0]["holes"], serde_json::json!([]));
+    assert_calm("being trimmed", &scratch, &["ls", "index check"], DATA);
+}
+
+#[test]
+fn a_consumer_may_be_ahead_of_the_files_only_while_they_are_in_use() {
+    let (scratch, copy) = (Scratch::new(), Scratch::new());
+    let engine = open(&scratch, false);
+    create(&engine);
+    append(&engine, 1, 5, Ack::Durable);
+    let dir = scratch.path().join(DATA).join(PARTITION);
+    copy_at_one_moment(&dir, copy.path());
+    append(&engine, 1, 5, Ack::Durable);
+    engine.client().store_offset(FIRST, ConsumerKey::group(0), 1, Ack::Durable).wait().unwrap();
+    copy.file("consumer_offsets", &fs::read(dir.join("consumer_offsets")).unwrap());
+    assert!(run(&copy, "verify .").out.contains("finding: consumer offset 1 is stored"));
+    let log = fs::File::open(copy.path().join(segment_file_name(0))).unwrap();
+    log.lock().unwrap();
+    assert_calm("in use", &copy, &["verify"], ".");
+}
+
+#[test]
+fn only_the_active_segments_index_may_be_absent_or_short() {
+    let scratch = Scratch::new();
+    let engine = open(&scratch, false);
+    roll(&engine);
+    engine.close_blocking().unwrap();
+    let run = |command: &str| run(&scratch, &format!("{command} {DATA}/{PARTITION}"));
+    for (base, content, word, in_json) in [
+        (4, None, "pending", "missing"),
+        (4, Some(&[][..]), "pending", "stale"),
+        (4, Some(&[0; 4096]), "pending", "stale"),
+        (4, Some(&[[1; 8], [1; 8], [0; 8]].concat()), "bad", "bad"),
+        (2, None, "missing", "missing"),
+        (2, Some(&[]), "stale", "stale"),
+    ] {
+        let path = scratch.path().join(DATA).join(PARTITION).join(index_file_name(base));
+        let sound = fs::read(&path).unwrap();
+        content.map_or_else(|| fs::remove_file(&path), |it| fs::write(&path, it)).unwrap();
+        let code = i32::from(word != "pending");
+        for (command, schema, list, code) in [
+            ("ls", "ls", "segments", 0),
+            ("verify", "verify", "files", 0),
+            ("index check", "index", "indexes", code),
+        ] {
+            assert!(run(command).expect(code).out.contains(word), "{command}: {word}");
+            let document = run(&format!("{command} --json")).json();
+            assert_fits(&document, schema);
+            let row = &document[list][base as usize / 2];
+            assert_eq!(row["index"], in_json);
+            assert_eq!(row["index_pending"] == true, word == "pending");
+        }
+        run("repair").expect(code);
+        run("index rebuild --apply").expect(0);
+        assert_eq!(fs::read(&path).unwrap(), sound);
+    }
+}
+
+#[test]
+fn diff_tells_retention_and_new_messages_from_a_loss() {
+    let scratch = Scratch::new();
+    let engine = open(&scratch, false);
+    roll(&engine);
+    engine.client().backup(&scratch.path().join("backup")).wait().unwrap();
+    engine.client().delete_segments(FIRST, 1).wait().unwrap();
+    append(&engine, 2, 5, Ack::Durable);
+    engine.close_blocking().unwrap();
+    let levels = ["", PARTITION].map(|dir| format!("{DATA}/{dir} backup/{dir}"));
+    for paths in &levels {
+        let ran = run(&scratch, &format!("diff {paths}")).expect(1);
+        let lines: Vec<_> = ran.out.lines().collect();
+        assert!(lines[0].ends_with("0 to 1 are only in B (A no longer retains them)"), "{ran:?}");
+        assert!(lines[1].ends_with("5 to 6 are only in A (B ends before them)"), "{ran:?}");
+        assert!(lines[2].starts_with("all 3 compared messages match"), "{ran:?}");
+        assert!(ran.err.contains("not compared: names, settings, users"), "{ran:?}");
+        assert_calm("trimmed", &scratch, &["diff --shared"], paths);
+        let document = run(&scratch, &format!("diff --json {paths}")).json();
+        assert_fits(&document, "diff");
+        assert!(document["equal"] == false && document["shared_equal"] == true, "{document}");
+    }
+    for (dir, base) in [(DATA, 2), (DATA, 4), ("backup", 4)] {
+        let log = scratch.path().join(dir).join(PARTITION).join(segment_file_name(base));
+        let aside = scratch.path().join("aside");
+        fs::rename(&log, &aside).unwrap();
+        for paths in &levels {
+            let ran = run(&scratch, &format!("diff --shared {paths}")).expect(1);
+            assert!(ran.out.contains("logs differ") && ran.err.contains("missing"), "{ran:?}");
+        }
+        fs::rename(aside, log).unwrap();
+    }
+}
+
+#[test]
+fn other_messages_at_shared_offsets_are_a_difference() {
+    let scratch = Scratch::new();
+    Segment::new(0, 0, &[2, 2]).write(&scratch, "a");
+    Segment::new(0, 2, &[3]).write(&scratch, "b");
+    let out = run(&scratch, "diff --shared a b").expect(1).out;
+    assert!(out.contains("offsets 2 to 3 differ") && !out.contains("base_offset"), "{out}");
+}
