@@ -4,7 +4,6 @@ import sys
 from importlib.metadata import version
 from pathlib import Path
 
-from .client import Client
 from .machine import Shell
 from .pages import BROKER, README
 
@@ -21,6 +20,7 @@ def readme() -> None:
 def command_line() -> None:
     shell = Shell()
     assert shell.run("iggy --version").split()[-1] in BROKER.blocks["Broker"][0].text.split()
-    output = shell.run(BROKER.block("Broker", 2))
-    assert output.count("hello") == output.count("world") == 2, "one from each reader"
-    Client().expect("hello world")
+    for _ in range(2):
+        output = shell.run(BROKER.block("Broker", 2))
+        assert output.count("hello") == output.count("world") == 2, "one from each reader"
+    assert not Path("data").exists(), "that directory belongs to the README's example"
