@@ -14,6 +14,9 @@ use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 
+const DELETED: &str = "were deleted before they could be read";
+const EVICTED: &str = "were moved to the bucket before they could be read";
+
 /// One end of a gap.
 #[derive(Clone, Copy)]
 struct Edge {
@@ -32,6 +35,8 @@ pub(crate) struct Coverage {
     order: Order,
     /// Timestamps increase from this offset on.
     ordered_from: u64,
+    /// Offsets from here on were on the disk when the read began, so their deletion is a gap.
+    expected_from: u64,
     /// Offsets that the journal supplies.
     journaled: Range<u64>,
     /// Requested offsets before the start of the log, until they are reported.
@@ -80,12 +85,57 @@ impl Coverage {
             times: selection.times.clone(),
             order,
             ordered_from,
+            expected_from: u64::MAX,
             journaled: backlog.extent().map_or(0..0, |(_, it)| it.first_offset..it.last_offset + 1),
             trimmed: overlap(&trimmed, &selection.offsets),
             reached: Some(reached),
             goal,
             accepted: OnceCell::new(),
         }
+    }
+
+    /// Declares, before the pass, that the partition had at least `offsets` when the command began. If
+    /// they or later ones are deleted before they are read, the output is incomplete. Without this call,
+    /// deleted offsets are ignored, which suits a command that describes the files that are left.
+    pub(crate) fn expect(&mut self, offsets: Range<u64>) {
+        self.expected_from = offsets.start;
+        self.trimmed.end = self.trimmed.end.min(offsets.start);
+        let (low, high) = self.edges();
+        low.offset = low.offset.min(offsets.start);
+        if high.offset < offsets.end {
+            *high = Edge { offset: offsets.end, time: None };
+        }
+    }
+
+    /// Records that the last listed segment was deleted. It may have reached beyond the durable mark.
+    pub(crate) fn last_segment_deleted(&mut self, session: &mut Session) -> Result<(), Failure> {
+        let now = discover::relisted(&self.dir).filter(|_| !self.is_replaced());
+        let (_, high) = self.edges();
+        let known = high.offset;
+        match now.map(|now| first_base(&now)) {
+            Some(offset) if offset >= known => *high = Edge { offset, time: None },
+            _ if known < self.offsets.end => {
+                session.gap(&self.dir, &(known..self.offsets.end));
+                let dir = Shown(&self.dir);
+                session.say(format_args!("{dir}: any offsets from {known} on {DELETED}"))?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The lower and the upper end of what the pass still has to read.
+    fn edges(&mut self) -> (&mut Edge, &mut Edge) {
+        let reached = self.reached.get_or_insert(self.goal);
+        match self.order {
+            Order::Forwards => (reached, &mut self.goal),
+            Order::Backwards => (&mut self.goal, reached),
+        }
+    }
+
+    /// Records that a forward pass continues at `offset`, because it found nothing before it.
+    pub(crate) fn resume_at(&mut self, session: &mut Session, offset: u64) -> Result<(), Failure> {
+        self.advance(session, offset..offset, None)
     }
 
     /// Records a batch that was read, whether or not it is selected.
@@ -122,8 +172,13 @@ impl Coverage {
         self.advance(session, offset..offset, time)
     }
 
+    /// The incarnation that the partition had when the pass began.
+    pub(crate) fn incarnation(&self) -> Option<u64> {
+        self.incarnation
+    }
+
     /// Whether the partition was purged or deleted since the pass began.
-    pub(crate) fn is_replaced(&self) -> bool {
+    fn is_replaced(&self) -> bool {
         local_manifest(&self.dir).map(|it| it.local.incarnation) != self.incarnation
     }
 
@@ -153,7 +208,7 @@ impl Coverage {
         let is_selected = !gap.is_empty()
             && low.time.is_none_or(|time| time.saturating_add(1) < self.times.end)
             && high.time.is_none_or(|time| time > self.times.start);
-        if is_selected && !self.is_replaced() { self.report(session, &gap) } else { Ok(()) }
+        if is_selected { self.report(session, &gap) } else { Ok(()) }
     }
 
     fn describe(&self, range: &Range<u64>) -> String {
@@ -163,19 +218,28 @@ impl Coverage {
     fn report(&self, session: &mut Session, gap: &Range<u64>) -> Result<(), Failure> {
         // Retention and eviction store the new start before they delete a file, so it is read again.
         let evicted = match local_manifest(&self.dir) {
+            _ if self.is_replaced() => u64::MAX..u64::MAX,
             Some(now) => now.log_start..now.local.first_offset,
             None => {
                 let start = discover::relisted(&self.dir).map_or(0, |now| first_base(&now));
                 start..start
             }
         };
-        let remote = overlap(gap, &evicted);
+        let remote = overlap(gap, &(evicted.start..evicted.end.min(self.expected_from)));
         if !remote.is_empty() {
             let remote = self.describe(&remote);
             session.say(format_args!("{remote} are only in the bucket and were not read"))?;
         }
+        let expected = gap.start.max(self.expected_from)..gap.end;
         let local = gap.start.max(evicted.end)..gap.end;
         for outside_journal in [0..self.journaled.start, self.journaled.end..u64::MAX] {
+            for (removed, how) in [(&(0..evicted.start), DELETED), (&evicted, EVICTED)] {
+                let unread = overlap(&overlap(&expected, removed), &outside_journal);
+                if !unread.is_empty() {
+                    session.gap(&self.dir, &unread);
+                    session.say(format_args!("{} {how}", self.describe(&unread)))?;
+                }
+            }
             let lost = overlap(&local, &outside_journal);
             if !lost.is_empty() {
                 let accepted = self.accepted.get_or_init(|| AcceptedLosses::read(&self.dir));
@@ -189,6 +253,11 @@ impl Coverage {
         }
         Ok(())
     }
+}
+
+/// The offsets that the names of the listed segments prove; `None` without a segment.
+pub(crate) fn listed_offsets(partition: &Partition) -> Option<Range<u64>> {
+    Some(first_base(partition)..last_base(partition)?)
 }
 
 fn first_base(partition: &Partition) -> u64 {

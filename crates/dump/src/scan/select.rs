@@ -1,6 +1,9 @@
 //! Which batches and messages somebody wants to see.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use corelog_format::{Batch, BatchHeader, Frame, HeaderValue};
 use regex::bytes::Regex;
@@ -24,6 +27,10 @@ pub(crate) struct Selection {
     pub(crate) grep: Option<Regex>,
     /// Payloads that do not match.
     pub(crate) not_grep: Option<Regex>,
+    /// Only this many of the newest selected messages are wanted. The commands with `--tail` apply it.
+    pub(crate) last: Option<u64>,
+    /// For some partition directories, the offset of the first batch that a visit leaves out.
+    pub(crate) ends: Arc<BTreeMap<PathBuf, u64>>,
 }
 
 /// A user header that a message must have.
@@ -46,7 +53,15 @@ impl Selection {
             keys,
             grep: None,
             not_grep: None,
+            last: None,
+            ends: Arc::default(),
         }
+    }
+
+    /// The selection for the partition in `dir`.
+    pub(crate) fn of_partition(&self, dir: &Path) -> Selection {
+        let end = self.ends.get(dir).map_or(u64::MAX, |end| *end).min(self.offsets.end);
+        Selection { offsets: self.offsets.start..end, ..self.clone() }
     }
 
     /// Whether a batch with this header may hold what is selected.
@@ -74,6 +89,18 @@ impl Selection {
             && self.keys.iter().all(|key| key.is_in(frame))
             && self.grep.as_ref().is_none_or(|grep| grep.is_match(frame.payload()))
             && !self.not_grep.as_ref().is_some_and(|grep| grep.is_match(frame.payload()))
+    }
+
+    /// The selected messages of `batch` from the offset `from` on.
+    pub(crate) fn messages<'a>(
+        &'a self,
+        batch: &'a Batch<'a>,
+        from: u64,
+    ) -> impl Iterator<Item = Frame<'a>> {
+        let header = batch.header();
+        batch
+            .frames()
+            .filter(move |it| render::offset(header, it) >= from && self.takes(header, it))
     }
 
     /// Whether any of a batch's messages is selected.

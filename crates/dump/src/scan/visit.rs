@@ -1,13 +1,14 @@
 //! The batches that a selection may want, over all segments, forwards or backwards: what `show`,
 //! `stats` and `extract` have in common.
 
+use std::ops::Range;
 use std::path::Path;
 
 use corelog_format::Batch;
 
 use crate::failure::{Failure, Shown};
 use crate::output::names::Names;
-use crate::scan::coverage::Coverage;
+use crate::scan::coverage::{Coverage, listed_offsets};
 use crate::scan::durable::{self, Durable};
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::merge::Merge;
@@ -62,46 +63,63 @@ pub(crate) fn each_batch(
     on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
     for partition in partitions {
+        let selection = &selection.of_partition(&partition.dir);
         let names = partition.names.as_deref();
         let on: &mut OnBatch<'_> = &mut |session, at, batch| on(session, At { names, ..at }, batch);
         let backlog = Backlog::checked(session, partition, &selection.offsets)?;
         // The segment that the backlog continues may have been created since the listing.
         let relisted = backlog.is_live.then(|| discover::relisted(&partition.dir)).flatten();
-        let partition = relisted.as_ref().unwrap_or(partition);
-        let coverage = &mut Coverage::new(partition, &backlog, selection, order);
-        let mut merge = Merge::new(backlog, selection, order);
-        let durable = durable::load(session, &partition.dir)?;
-        let mut segments = wanted(partition, selection);
-        if order == Order::Backwards {
-            segments.reverse();
-        }
-        for segment in segments {
-            let mut visit =
-                Visit { session, partition, segment, durable: &durable, selection, coverage };
-            let visited = visit.segment(order, &mut |session, at, batch| match merge.before(
-                session,
-                Some(batch.header().base_offset),
-                on,
-            )? {
-                Flow::Continue => on(session, at, batch),
-                Flow::Stop => Ok(Flow::Stop),
-            });
-            match visited {
-                Ok(Flow::Stop) => return merge.end(session, partition),
-                Ok(Flow::Continue) => {}
-                // The others may still be read; where the output cannot be written they need not.
-                Err(failure) if segment.is_of(&failure) => session.fail_of(segment, failure)?,
-                Err(failure) => return Err(failure),
-            }
-        }
-        coverage.finish(session)?;
-        let flow = merge.before(session, None, on)?;
-        merge.end(session, partition)?;
-        if flow == Flow::Stop {
+        let (now, expected) = (relisted.as_ref().unwrap_or(partition), listed_offsets(partition));
+        if in_partition(session, now, backlog, expected, selection, order, on)? == Flow::Stop {
             break;
         }
     }
     Ok(())
+}
+
+/// Visits the segments and the backlog of one partition. `expected` is passed to [`Coverage::expect`].
+pub(super) fn in_partition(
+    session: &mut Session,
+    partition: &Partition,
+    backlog: Backlog,
+    expected: Option<Range<u64>>,
+    selection: &Selection,
+    order: Order,
+    on: &mut OnBatch<'_>,
+) -> Result<Flow, Failure> {
+    let coverage = &mut Coverage::new(partition, &backlog, selection, order);
+    if let Some(offsets) = expected.or_else(|| listed_offsets(partition)) {
+        coverage.expect(offsets);
+    }
+    let mut merge = Merge::new(partition, backlog, selection, order);
+    let durable = durable::load(session, &partition.dir)?;
+    let mut segments = wanted(partition, selection);
+    if order == Order::Backwards {
+        segments.reverse();
+    }
+    for segment in segments {
+        let mut visit =
+            Visit { session, partition, segment, durable: &durable, selection, coverage };
+        let visited = visit.segment(order, &mut |session, at, batch| {
+            let flow = merge.before(session, Some(batch.header().base_offset), on)?;
+            if flow == Flow::Continue { on(session, at, batch) } else { Ok(flow) }
+        });
+        match visited {
+            Ok(Flow::Stop) => return Ok(Flow::Stop),
+            Ok(Flow::Continue) => {}
+            // The coverage names the offsets of a deleted segment.
+            Err(failure) if partition.whole && segment.vanished(&failure) => {
+                if partition.segments.last() == Some(segment) {
+                    coverage.last_segment_deleted(session)?;
+                }
+            }
+            // An unreadable segment does not end the visit, but a failure of the output does.
+            Err(failure) if segment.is_of(&failure) => session.fail_of(segment, failure)?,
+            Err(failure) => return Err(failure),
+        }
+    }
+    coverage.finish(session)?;
+    merge.before(session, None, on)
 }
 
 /// The segments that can hold selected offsets, by what their names say.

@@ -155,9 +155,7 @@ struct Copier<'a> {
 
 impl<'a> Copier<'a> {
     fn new(path: &'a Path, from: Box<dyn Read>) -> Result<Copier<'a>, Failure> {
-        // /tmp is often held in memory, so /var/tmp comes first.
-        let is_chosen = std::env::var_os("TMPDIR").is_some_and(|dir| !dir.is_empty());
-        let mut dir = if is_chosen { std::env::temp_dir() } else { PathBuf::from("/var/tmp") };
+        let (mut dir, is_chosen) = temporary_dir();
         let mut file = tempfile::tempfile_in(&dir);
         if file.is_err() && !is_chosen {
             dir = PathBuf::from("/tmp");
@@ -186,7 +184,14 @@ impl<'a> Copier<'a> {
     }
 }
 
-fn no_room(path: &Path, dir: &Path, error: &io::Error) -> Failure {
+/// The directory for temporary copies, and whether the user chose it.
+pub(crate) fn temporary_dir() -> (PathBuf, bool) {
+    // /tmp is often held in memory, so the default is /var/tmp.
+    let is_chosen = std::env::var_os("TMPDIR").is_some_and(|dir| !dir.is_empty());
+    (if is_chosen { std::env::temp_dir() } else { PathBuf::from("/var/tmp") }, is_chosen)
+}
+
+pub(crate) fn no_room(path: &Path, dir: &Path, error: &io::Error) -> Failure {
     let why = format!(
         "cannot write a temporary copy to {}: {error}; set TMPDIR to a directory with free space",
         Shown(dir)

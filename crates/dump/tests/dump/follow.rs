@@ -9,21 +9,22 @@ use std::process::{Child, ChildStdout, Stdio};
 
 use corelog_testkit::wait::until;
 use rustix::fs::{FlockOperation, flock};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::io::ioctl_fionread;
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::Value;
 
 use crate::schema::assert_fits;
 use crate::support::{Scratch, Segment, binary, dump, logs_are_direct, with_path};
 
 /// A program that follows; it ends with the test.
-struct Follower {
+pub(crate) struct Follower {
     child: Child,
     /// Taken where nobody reads any more.
     lines: Option<BufReader<ChildStdout>>,
 }
 
 impl Follower {
-    fn start(partition: &Path, flags: &[&str]) -> Follower {
+    pub(crate) fn start(partition: &Path, flags: &[&str]) -> Follower {
         let mut child = binary()
             .args(["follow", "--ndjson", "--messages"])
             .args(flags)
@@ -39,12 +40,15 @@ impl Follower {
     /// The offset of the next line.
     fn offset(&mut self) -> u64 {
         let mut line = String::new();
-        self.lines.as_mut().expect("a pipe").read_line(&mut line).expect("a line");
+        let lines = self.lines.as_mut().expect("a pipe");
+        let has_output = || !lines.buffer().is_empty() || ioctl_fionread(lines.get_ref()) != Ok(0);
+        until("a line", has_output, |has_output| *has_output);
+        lines.read_line(&mut line).expect("a line");
         let value: Value = serde_json::from_str(&line).unwrap_or_else(|e| panic!("{e}: {line:?}"));
         value["offset"].as_u64().expect("a number")
     }
 
-    fn expect(&mut self, offsets: std::ops::Range<u64>) {
+    pub(crate) fn expect(&mut self, offsets: std::ops::Range<u64>) {
         for offset in offsets {
             assert_eq!(self.offset(), offset);
         }
@@ -64,8 +68,17 @@ impl Follower {
         until("two polls", blocks, |now| *now > before + 6);
     }
 
+    /// Runs `work` while the program is stopped.
+    pub(crate) fn while_stopped(&self, work: impl FnOnce()) {
+        let pid = Pid::from_child(&self.child);
+        kill_process(pid, Signal::STOP).expect("a signal");
+        waitpid(Some(pid), WaitOptions::UNTRACED).expect("it stops");
+        work();
+        kill_process(pid, Signal::CONT).expect("a signal");
+    }
+
     /// Ends it as Ctrl-C does; gives its exit code and what it said.
-    fn end(mut self) -> (Option<i32>, String) {
+    pub(crate) fn end(mut self) -> (Option<i32>, String) {
         let pid = Pid::from_child(&self.child);
         kill_process(pid, Signal::INT).expect("a signal");
         let status = self.child.wait().expect("it ends");
@@ -153,6 +166,21 @@ fn what_comes_is_printed_over_rolls() {
         assert_eq!(follower.end(), (Some(0), String::new()));
     }
     assert!(sealed.exists());
+}
+
+#[test]
+fn offsets_that_retention_deletes_before_they_are_followed_are_named() {
+    let scratch = Scratch::new();
+    let first = Segment::new(0, 0, &[2]).write(&scratch, ".");
+    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    follower.expect(0..2);
+    follower.while_stopped(|| {
+        fs::remove_file(first).unwrap();
+        Segment::new(0, 6, &[2]).write(&scratch, ".");
+    });
+    follower.expect(6..8);
+    let (code, err) = follower.end();
+    assert!(code == Some(1) && err.contains("offsets 2 to 5 were deleted"), "{code:?} {err}");
 }
 
 #[test]

@@ -11,6 +11,7 @@ use flate2::write::GzEncoder;
 use rustix::fs::{FlockOperation, flock};
 use serde_json::{Value, json};
 
+use crate::follow::Follower;
 use crate::schema::assert_fits;
 use crate::support::{Ran, Scratch, Segment, batch, dump, dump_with_input, with_path};
 
@@ -250,7 +251,11 @@ fn ls_and_verify_label_the_backlog() {
     assert_eq!([row[0], row[1], row[5], row[9]], ["4", "9", "3", "journal"]);
     assert!(data.run(&["verify"], "", 0).out.contains("offsets 4 to 9 only in the journal"));
     fs::remove_file(data.scratch.path().join("catalog.redb")).unwrap();
-    assert!(data.run(&["verify"], "", 1).out.contains("0.journal: journal, not closed, 5 records"));
+    assert!(
+        data.run(&["verify"], "", 1)
+            .unfolded()
+            .contains("0.journal: journal, not closed, 5 records")
+    );
 }
 
 #[test]
@@ -288,11 +293,36 @@ fn the_journal_fills_the_hole_of_a_torn_drain() {
 }
 
 #[test]
+fn follow_names_damage_in_a_journal_and_continues_after_it() {
+    let mut data = Data::new(5);
+    data.journal.flip(2, 3);
+    data.store();
+    let ran = data.run(&["follow", "--json", "--from", "start", "--limit", "4"], PARTITION, 1);
+    assert_eq!(column(&json!(ran.lines()), "base_offset"), json!([0, 2, 4, 8]));
+    assert!(
+        ran.err.contains("0.journal: damaged") && ran.err.contains("6 to 7 are missing"),
+        "{ran:?}"
+    );
+}
+
+#[test]
+fn follow_waits_for_a_journal_write_in_flight() {
+    let mut data = Data::new(2);
+    let complete = data.journal.file();
+    data.journal.flip(2, 400);
+    let engine = File::options().write(true).open(data.store()).unwrap();
+    let mut follower = Follower::start(&data.scratch.path().join(PARTITION), &["--from", "5"]);
+    follower.expect(5..6);
+    engine.write_all_at(&complete, 0).unwrap();
+    follower.expect(6..10);
+    assert_eq!(follower.end(), (Some(0), String::new()));
+}
+
+#[test]
 fn commands_that_read_only_segments_say_what_they_leave_out() {
     let data = Data::new(5);
     let other = data.scratch.path().join(PARTITION);
-    let follow = ["follow", "--from", "start", "--limit", "1"];
-    for args in [&follow[..], &["diff", other.to_str().unwrap()], &["hex", "--offset", "0"]] {
+    for args in [&["diff", other.to_str().unwrap()][..], &["hex", "--offset", "0"]] {
         let err = data.run(args, PARTITION, 0).err;
         assert!(err.contains("3 batches, 6 messages, offsets 4 to 9"), "{args:?}: {err}");
     }

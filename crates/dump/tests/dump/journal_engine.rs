@@ -8,7 +8,9 @@ use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConf
 use corelog_testkit::wait::until;
 use serde_json::json;
 
+use crate::follow::Follower;
 use crate::journal::report;
+use crate::missing::with_slow_reader;
 use crate::schema::assert_fits;
 use crate::support::{Scratch, dump, with_path};
 
@@ -20,20 +22,29 @@ fn open(scratch: &Scratch) -> Engine {
     builder.journal(true).journal_bytes(RING_BYTES).journal_above(0).open().unwrap()
 }
 
-/// An engine with two partitions, of which the second is never used.
+/// An engine with two partitions, of which the second has no directory until it is used.
 fn created(scratch: &Scratch) -> Engine {
-    let engine = open(scratch);
+    with_topic(open(scratch))
+}
+
+fn with_topic(engine: Engine) -> Engine {
     let client = engine.client();
     client.catalog().create_stream("s").wait().unwrap();
-    let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
+    let config = TopicConfig { partitions: 2, segment_bytes: 1 << 20, ..TopicConfig::default() };
     client.catalog().create_topic("s", "t", config).wait().unwrap();
     engine
 }
 
 fn append(client: &Client, ack: Ack) {
+    send(client, 0, 5, ack);
+}
+
+fn send(client: &Client, partition: u32, bytes: usize, ack: Ack) {
     let mut batch = BatchBuilder::new();
-    batch.push(Message::new(b"small")).unwrap();
-    client.append_blocking(PartitionId::new(0, 0, 0), batch.finish().unwrap(), ack).unwrap();
+    batch.push(Message::new(&vec![1; bytes])).unwrap();
+    client
+        .append_blocking(PartitionId::new(0, 0, partition), batch.finish().unwrap(), ack)
+        .unwrap();
 }
 
 fn shown(scratch: &Scratch) -> Vec<u64> {
@@ -133,4 +144,74 @@ fn a_ring_that_is_reused_during_the_read_is_not_damaged() {
         };
         until("five laps", look, |(looks, at)| *looks > 20 && *at > Some(5 * RING_BYTES as u64));
     });
+}
+
+#[test]
+fn follow_prints_each_message_once_while_a_journal_starts_wraps_and_is_replaced() {
+    let scratch = Scratch::new();
+    let mut engine = with_topic(Engine::builder(scratch.path()).shards(1).open().unwrap());
+    append(&engine.client(), Ack::Written);
+    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    follower.expect(0..1);
+    let mut next = 1;
+    for _ in 0..2 {
+        engine.close_blocking().unwrap();
+        engine = open(&scratch);
+        let client = engine.client();
+        // The ring holds 48 writes, so the longest run overtakes the reader. Large batches bypass the
+        // journal and roll the segment.
+        for sizes in [&[5][..], &[5; 30], &[5; 30], &[5; 110], &[5], &[5, 600_000, 600_000, 5]] {
+            follower
+                .while_stopped(|| sizes.iter().for_each(|it| send(&client, 0, *it, Ack::Written)));
+            follower.expect(next..next + sizes.len() as u64);
+            next += sizes.len() as u64;
+        }
+        assert!(report(scratch.path(), 0)["head"]["start"].as_u64() > Some(2 * RING_BYTES as u64));
+    }
+    assert_eq!(follower.end(), (Some(0), String::new()));
+}
+
+#[test]
+fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
+    let scratch = Scratch::new();
+    let engine = created(&scratch);
+    let client = engine.client();
+    (0..5).for_each(|_| append(&client, Ack::Written));
+    let flags = [["--topic=t", "--tail=2"], ["--topic=t", "--from=3"]];
+    let mut followers = flags.map(|flags| Follower::start(scratch.path(), &flags));
+    followers.iter_mut().for_each(|it| it.expect(3..5));
+    let mut check = |partition, offset| {
+        send(&client, partition, 5, Ack::Written);
+        followers.iter_mut().for_each(|it| it.expect(offset..offset + 1));
+    };
+    check(0, 5);
+    check(1, 0);
+    client.catalog().purge_topic("s", "t").wait().unwrap();
+    check(0, 0);
+    check(0, 1);
+    for (code, err) in followers.map(Follower::end) {
+        assert!(code == Some(0) && err.contains("restarting at offset 0"), "{err}");
+    }
+}
+
+#[test]
+fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
+    let scratch = Scratch::new();
+    let engine = Engine::builder(scratch.path()).shards(1).journal(true).journal_above(0);
+    let engine = with_topic(engine.journal_bytes(1 << 20).open().unwrap());
+    let fill = |id, count| (0..count).for_each(|_| send(&engine.client(), id, 300, Ack::Written));
+    fill(0, 100);
+    assert_eq!(report(scratch.path(), 0)["partitions"][0]["journal_only"]["last_offset"], 99);
+    let ran =
+        with_slow_reader("show --ndjson --payload text --partition 0", scratch.path(), || {
+            let advance = || {
+                fill(1, 100);
+                report(scratch.path(), 0)["head"]["start"].as_u64()
+            };
+            until("two laps", advance, |start| *start > Some(2 << 20));
+        });
+    assert_eq!(ran.err, "");
+    let rows = ran.expect(0).lines();
+    assert!(rows.iter().map(|row| row["offset"].as_u64().unwrap()).eq(0..100));
+    assert!(rows[99]["journal"].is_null());
 }

@@ -2,13 +2,17 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Stdio;
 
+use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_format::{gap_file_name, segment_file_name};
+use corelog_testkit::wait::until;
+use rustix::io::ioctl_fionread;
 use serde_json::json;
 
 use crate::names::{run, written};
 use crate::schema::assert_fits;
-use crate::support::{Scratch, Segment, binary, dump};
+use crate::support::{Ran, Scratch, Segment, binary, dump};
 
 /// A partition with the durable offsets 0 to 11 in three segments, without the one at `base`.
 fn without(base: u64) -> Scratch {
@@ -177,4 +181,53 @@ fn requested_offsets_that_were_trimmed_get_a_notice() {
         assert_eq!(err.matches("offsets 0 to 6 are no longer retained").count(), 1, "{command}");
     }
     assert_eq!(run(&scratch, "show").expect(0).err, "");
+}
+
+/// Runs `command`, and calls `meanwhile` after it has begun to fill its output pipe.
+pub(crate) fn with_slow_reader(command: &str, path: &Path, meanwhile: impl FnOnce()) -> Ran {
+    let mut program = binary();
+    program.args(command.split(' ')).arg(path).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = program.spawn().unwrap();
+    until("output", || ioctl_fionread(child.stdout.as_ref().unwrap()).unwrap(), |len| *len > 0);
+    meanwhile();
+    let output = child.wait_with_output().unwrap();
+    let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8_lossy(&it).into());
+    Ran { code: output.status.code(), out, err }
+}
+
+#[test]
+fn offsets_that_are_deleted_under_a_slow_reader_are_named() {
+    let forwards = &["0: offsets 1 to 1", "1: offsets 0 to 1"][..];
+    for (command, is_purge, gaps) in [
+        ("extract", false, forwards),
+        ("extract --pipe cat", false, forwards),
+        ("show --payload base64 --reverse", false, &["0: offsets 0 to 1", "1: offsets 0 to 1"]),
+        ("extract --offset 0 --partition 0", false, &[]),
+        ("extract --partition 0", true, &["0: offsets 1 to", "0: any offsets from"]),
+    ] {
+        let scratch = Scratch::new();
+        let engine = Engine::builder(scratch.path()).shards(1).open().unwrap();
+        let (client, ids) = (engine.client(), [0, 1].map(|id| PartitionId::new(0, 0, id)));
+        client.catalog().create_stream("s").wait().unwrap();
+        let config = TopicConfig { partitions: 2, segment_bytes: 1 << 20, ..Default::default() };
+        client.catalog().create_topic("s", "t", config).wait().unwrap();
+        // Each message fills a segment.
+        for id in ids.repeat(3) {
+            let mut batch = BatchBuilder::new();
+            batch.push(Message::new(&vec![b'x'; 1 << 20])).unwrap();
+            client.append_blocking(id, batch.finish().unwrap(), Ack::Durable).unwrap();
+        }
+        let Ran { code, err, .. } = with_slow_reader(command, scratch.path(), || {
+            match is_purge {
+                true => client.catalog().purge_topic("s", "t").wait().unwrap(),
+                false => ids.iter().for_each(|id| _ = client.trim_to(*id, 2).wait().unwrap()),
+            }
+            let dir = scratch.path().join("streams/0/topics/0/partitions");
+            let exists = |id: &&str| dir.join(id).join(segment_file_name(1)).exists();
+            until("the deletion", || ["0", "1"].iter().any(exists), |exists| !exists);
+        });
+        assert_eq!(code, Some(i32::from(!gaps.is_empty())), "{command}: {err}");
+        assert!(gaps.iter().all(|gap| err.contains(gap)), "{command}: {err}");
+        assert_eq!(err.matches("were deleted before").count(), gaps.len(), "{command}: {err}");
+    }
 }

@@ -5,6 +5,7 @@ use std::process::Command;
 use corelog_format::{BatchBuilder, HeaderValue, Message, admit, segment_file_name};
 use serde_json::json;
 
+use crate::names::run;
 use crate::support::{Scratch, Segment, dump, real_log};
 
 #[test]
@@ -99,12 +100,39 @@ fn memory_does_not_grow_with_the_file() {
             .expect("it runs");
         let err = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{verb}: {:?} {err}", output.status);
-        let lines = output.stdout.iter().filter(|byte| **byte == b'\n').count();
+        let lines = String::from_utf8_lossy(&output.stdout).replace(":\n", ":").lines().count();
         let expected = match verb {
             "show" => segment.batches.len(),
             "verify" => 1,
             _ => 2,
         };
         assert_eq!(lines, expected, "{verb}");
+    }
+}
+
+#[test]
+fn tail_gives_the_last_selected_messages_of_all_partitions_oldest_first() {
+    let scratch = Scratch::new();
+    // Timestamps rise with the offsets, so the partitions alternate.
+    for (id, base, count) in [(0, 0, 6), (1, 2, 2), (0, 6, 2)] {
+        Segment::new(id, base, &[count]).write(&scratch, &format!("partitions/{id}"));
+    }
+    for (flags, expected) in [
+        ("--tail 0", &[][..]),
+        ("--tail 1", &[7]),
+        ("--tail 5", &[5, 2, 3, 6, 7]),
+        ("--tail 3 --partition 0", &[5, 6, 7]),
+        ("--tail 3 --id 0 --id 1 --id 4 --id 6", &[1, 4, 6]),
+        ("--tail 18446744073709551615", &[0, 1, 2, 3, 4, 5, 2, 3, 6, 7]),
+    ] {
+        let follow = format!("follow --json --limit {}", expected.len());
+        for command in ["show --ndjson", "extract --format ndjson", &follow] {
+            let rows = run(&scratch, &format!("{command} {flags}")).expect(0).lines();
+            let offsets = Vec::from_iter(rows.iter().map(|row| row["offset"].as_u64().unwrap()));
+            assert_eq!(offsets, expected, "{command} {flags}");
+        }
+    }
+    for refused in ["show --tail 1 --reverse", "follow --tail 1 --from 0", "stats --tail 1"] {
+        assert!(run(&scratch, refused).expect(2).err.contains("--tail"));
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use crate::commands::select_args::SelectArgs;
+use crate::commands::select_args::{SelectArgs, tail_flag};
 use crate::commands::topic_args::TopicArgs;
 use crate::output::rows::Payload;
 
@@ -17,6 +17,7 @@ use crate::output::rows::Payload;
 ///
 /// Example: corelog-dump extract --offset 1200..1300 --pipe 'jq .price' streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
+#[command(arg = tail_flag("Export the last N selected messages of all partitions, oldest first"))]
 pub(crate) struct ExtractArgs {
     /// Segment files (plain or gzip), directories that contain them, or - for standard input.
     #[arg(required = true, value_name = "FILE")]

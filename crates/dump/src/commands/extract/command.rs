@@ -5,9 +5,9 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ChildStdin, Command, ExitStatus, Stdio};
 
 use crate::commands::extract::args::Framing;
+use crate::commands::show::last::oldest_first;
 use crate::failure::Failure;
 use crate::scan::select::Selection;
-use crate::scan::visit::{Order, each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -35,9 +35,8 @@ pub(super) fn feed(
         return Err(failed("write to the command", io::Error::other("no pipe")));
     };
     let mut feeder = Some(BufWriter::with_capacity(1 << 16, stdin));
-    let walked = each_batch(session, partitions, selection, Order::Forwards, &mut |_, _, batch| {
-        let header = batch.header();
-        for frame in batch.frames().filter(|frame| selection.takes(header, frame)) {
+    let walked = oldest_first(session, partitions, selection, &mut |_, _, batch, from| {
+        for frame in selection.messages(&batch, from) {
             let Some(pipe) = &mut feeder else { return Ok(Flow::Stop) };
             match put(pipe, frame.payload(), framing) {
                 Ok(()) => {}

@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use corelog_format::segment_file_name;
 
 use crate::commands::extract::args::{Format, Framing};
+use crate::commands::show::last::oldest_first;
 use crate::failure::{Failure, Shown};
 use crate::output::rows::{self, Payload, Shape};
 use crate::output::style::Style;
 use crate::output::target;
 use crate::scan::select::Selection;
-use crate::scan::visit::{Order, each_batch};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -64,7 +64,7 @@ fn batches(
 ) -> Result<(), Failure> {
     let mut next = None;
     let mut gaps = 0u64;
-    each_batch(session, partitions, selection, Order::Forwards, &mut |session, _, batch| {
+    oldest_first(session, partitions, selection, &mut |session, _, batch, _| {
         if selection.takes_some_of(&batch) {
             let header = batch.header();
             let place = (Some(header.partition_id), Some(header.base_offset));
@@ -92,7 +92,7 @@ fn messages(
     mut output: Output,
 ) -> Result<(), Failure> {
     let mut line = Vec::new();
-    each_batch(session, partitions, selection, Order::Forwards, &mut |session, at, batch| {
+    oldest_first(session, partitions, selection, &mut |session, at, batch, from| {
         let (header, journal, names) = (batch.header(), at.journal, at.names);
         let shape = Shape {
             messages: true,
@@ -103,7 +103,7 @@ fn messages(
             journal,
             names,
         };
-        for frame in batch.frames().filter(|frame| selection.takes(header, frame)) {
+        for frame in selection.messages(&batch, from) {
             line.clear();
             rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;
             output.write(session, header.base_offset, &line)?;

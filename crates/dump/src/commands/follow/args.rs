@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::commands::follow::From;
-use crate::commands::select_args::SelectArgs;
+use crate::commands::select_args::{SelectArgs, tail_flag};
 use crate::commands::show::args::RowArgs;
 use crate::commands::topic_args::TopicArgs;
 
@@ -13,10 +13,12 @@ use crate::commands::topic_args::TopicArgs;
 ///
 /// Every batch is verified before it is printed. Files are read with O_DIRECT and are not locked.
 /// Printed data has been written but may not be durable yet. Several partitions are read in turn,
-/// and those that are created later are followed from their start.
+/// and those that are created later are followed from their start. Batches that are read from a
+/// journal are labelled "journal".
 ///
 /// Example: corelog-dump follow --messages --payload text --from 1200 streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
+#[command(arg = tail_flag("Begin with the last N selected messages of all partitions. Implies --messages").conflicts_with("from"))]
 pub(crate) struct FollowArgs {
     /// A partition, topic, stream or data directory.
     #[arg(required = true, value_name = "PATH")]

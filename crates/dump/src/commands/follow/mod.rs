@@ -1,6 +1,8 @@
-//! `follow`: prints what is appended to the selected partitions, reading each in turn.
+//! `follow`: prints what is appended to the selected partitions, from their segments and journals.
 
 pub(crate) mod args;
+mod journals;
+mod segment;
 mod tail;
 
 use std::collections::BTreeMap;
@@ -16,24 +18,25 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 
+use self::journals::{Journals, Tails};
 use self::tail::Tail;
 use crate::commands::job::announced;
 use crate::commands::show::Rows;
+use crate::commands::show::last::oldest_first;
 use crate::commands::topic_args::TopicArgs;
 use crate::failure::{Failure, Shown};
-use crate::scan::coverage::Coverage;
-use crate::scan::journal::backlog::Backlog;
 use crate::scan::ranges;
 use crate::scan::select::Selection;
-use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{Accept, Partition};
 
 /// The shortest intervals between polls of idle partitions, and between searches for new ones.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+const SEARCH_INTERVAL: Duration = Duration::from_millis(400);
 /// With many partitions, an interval is this multiple of the time that the work took.
 const BACKOFF: u32 = 4;
+/// The longest interval between polls. A message may need two polls, and should appear within a second.
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(150);
 
 /// Where to begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,10 +71,7 @@ pub(crate) fn run(
     mut rows: Rows,
 ) -> Result<(), Failure> {
     let stop = stop_on_signal();
-    if let From::Offset(offset) = from {
-        rows.selection.offsets.start = rows.selection.offsets.start.max(offset);
-        rows.selection.is_range_explicit = true;
-    }
+    rows.shape.messages |= rows.selection.last.is_some();
     let search = || topics.discover(&[dir.to_owned()], Accept::InPlace);
     let partitions = announced(session, search())?;
     if session.has_failed() {
@@ -81,38 +81,55 @@ pub(crate) fn run(
     if partitions.is_empty() && !topics.selects_topics() {
         return Err(Failure::not_ours(dir, "no partition to follow"));
     }
-    report_omissions(session, dir, &partitions, &rows.selection)?;
     rows.shape.partition = partitions.len() > 1;
     // Each partition needs an open file. If the limit stays too low, opening one reports that.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-    let mut tails = BTreeMap::new();
-    add(session, &mut tails, partitions, from, &rows)?;
+    let (mut tails, mut journals) = (BTreeMap::new(), Journals::default());
+    partitions.iter().for_each(|partition| journals.watch(&partition.dir));
+    // The ends are found first, so that nothing written during the slower steps is skipped.
+    let ends = if from == From::End { journals.ends(session)? } else { Vec::new() };
+    add(session, &mut tails, &mut journals, partitions.clone(), from, &rows)?;
+    journals.skip_to(session, &ends, by_incarnation(tails.values_mut()))?;
+    if rows.selection.last.is_some() {
+        print_last(session, partitions, &tails, &mut rows)?;
+    }
     if tails.is_empty() {
         session
             .say(format_args!("{}: no selected partition has segments yet; waiting", Shown(dir)))?;
     }
     let is_done = |rows: &Rows| rows.limit == 0 || stop.load(Ordering::Relaxed);
+    // The directory of a replaced partition may now belong to a topic that is not selected.
+    let is_selected = |tail: &&mut Tail| !(tail.is_replaced && topics.selects_topics());
     let mut next_search = Instant::now() + SEARCH_INTERVAL;
+    let mut search_times = [Duration::ZERO; 3];
     while !is_done(&rows) {
         let (began, mut has_advanced) = (Instant::now(), false);
-        // The directory of a replaced partition may now belong to a topic that is not selected.
-        for tail in tails.values_mut().filter(|it| !(it.is_replaced && topics.selects_topics())) {
+        for tail in tails.values_mut().filter(is_selected) {
             let was_replaced = tail.is_replaced;
             has_advanced |= tail.poll(session, &mut rows, &is_done)?;
             if tail.is_replaced && !was_replaced {
                 next_search = began;
             }
         }
+        if is_done(&rows) {
+            break;
+        }
+        let selected = by_incarnation(tails.values_mut().filter(is_selected));
+        has_advanced |= journals.poll(session, selected, &mut rows)?;
         session.out.flush()?;
-        if !has_advanced {
-            wait((began.elapsed() * BACKOFF).clamp(POLL_INTERVAL, SEARCH_INTERVAL))?;
+        if !has_advanced && !is_done(&rows) {
+            wait((began.elapsed() * BACKOFF).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX))?;
         }
         let began = Instant::now();
         if began >= next_search {
-            add(session, &mut tails, search().partitions, From::Start, &rows)?;
+            let found = search().partitions;
+            // One search that waited for a busy disk must not delay the next.
+            search_times = [search_times[1], search_times[2], began.elapsed()];
+            let usual = search_times.into_iter().fold(Duration::MAX, Duration::min);
+            next_search = Instant::now() + SEARCH_INTERVAL.max(usual * BACKOFF);
+            add(session, &mut tails, &mut journals, found, From::Start, &rows)?;
             rows.shape.partition |= tails.len() > 1;
-            next_search = Instant::now() + SEARCH_INTERVAL.max(began.elapsed() * BACKOFF);
         }
     }
     Ok(())
@@ -120,8 +137,9 @@ pub(crate) fn run(
 
 /// Opens the partitions that are not followed yet, and updates the names of the others.
 fn add(
-    session: &Session,
+    session: &mut Session,
     tails: &mut BTreeMap<PathBuf, Tail>,
+    journals: &mut Journals,
     partitions: Vec<Partition>,
     from: From,
     rows: &Rows,
@@ -130,36 +148,39 @@ fn add(
         let dir = partition.dir.clone();
         match tails.get_mut(&dir) {
             Some(tail) => tail.identify(partition),
-            None => tails
-                .extend(Tail::open(session, partition, from, &rows.selection)?.map(|it| (dir, it))),
+            None => {
+                journals.watch(&dir);
+                let tail = Tail::open(session, partition, from, &rows.selection)?;
+                tails.extend(tail.map(|it| (dir, it)));
+            }
         }
     }
     Ok(())
 }
 
-/// Reports the messages in journals, and those of partitions that have no segment to follow.
-fn report_omissions(
+fn by_incarnation<'a>(tails: impl Iterator<Item = &'a mut Tail>) -> Tails<'a> {
+    tails.filter_map(|tail| Some((tail.incarnation()?, tail))).collect()
+}
+
+/// Prints the last messages before the offsets at which `tails` begin.
+fn print_last(
     session: &mut Session,
-    dir: &Path,
-    partitions: &[Partition],
-    selection: &Selection,
+    mut partitions: Vec<Partition>,
+    tails: &BTreeMap<PathBuf, Tail>,
+    rows: &mut Rows,
 ) -> Result<(), Failure> {
-    let mut is_live = false;
-    for partition in partitions {
-        let backlog = Backlog::of(session, partition)?;
-        backlog.tell_left_out(session, partition, "follow")?;
-        if partition.segments.is_empty() {
-            Coverage::new(partition, &backlog, selection, Order::Forwards).finish(session)?;
+    for partition in partitions.iter_mut().filter(|it| it.whole) {
+        if let Some(now) = tails.get(&partition.dir).and_then(Tail::relisted) {
+            *partition = now;
         }
-        is_live |= backlog.is_live;
     }
-    if is_live {
-        session.say(format_args!(
-            "{}: the engine uses a journal, so small batches appear only when they reach the \
-             segment, which may take minutes",
-            Shown(dir)
-        ))?;
-    }
+    let ends = tails.iter().map(|(dir, tail)| (dir.clone(), tail.next_offset())).collect();
+    let selection = Selection { ends: Arc::new(ends), ..rows.selection.clone() };
+    oldest_first(session, &partitions, &selection, &mut |session, at, batch, from| {
+        rows.print(session, at, &batch, from)
+    })?;
+    // The records of the journals are not needed again.
+    session.journals.clear();
     Ok(())
 }
 

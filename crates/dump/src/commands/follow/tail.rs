@@ -1,68 +1,121 @@
-//! Follows the end of one partition across segment rolls.
+//! Follows the end of one partition across segment rolls, retention and purges.
 //!
-//! The tail of a live log is in motion: a batch may be there in part, and a later write may land
-//! before an earlier one. So nothing is wrong with what does not verify yet, unless it stays so:
-//! then it is damage, and what verifies behind it is looked for.
+//! A batch may arrive twice: from a journal, and later from the segment to which it was drained. The next
+//! offset to print decides, so that each message is printed once and in order.
+//!
+//! A batch may be only partly written, and a later write may complete before an earlier one. Bytes that
+//! do not verify are therefore damage only if they stay that way.
 
 use std::time::{Duration, Instant};
 
-use corelog_format::{Anchor, BATCH_HEADER_LEN, BatchHeader, Expect, Scan, Step, first_nonzero};
+use corelog_format::Batch;
 
 use super::From;
+use super::segment::SegmentReader;
 use crate::commands::show::Rows;
 use crate::failure::{Failure, Shown};
-use crate::scan::coverage::Coverage;
-use crate::scan::durable::{self, Durable};
+use crate::scan::coverage::{Coverage, listed_offsets};
 use crate::scan::journal::backlog::Backlog;
-use crate::scan::resync::{self, Effort, Next};
-use crate::scan::seek::Index;
 use crate::scan::select::Selection;
+use crate::scan::tiered::local_manifest;
 use crate::scan::visit::{At, Order};
-use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
 use crate::source::discover::{self, Partition, Segment};
 use crate::source::map::Pattern;
-use crate::source::{Access, Source};
 
-/// What does not verify for so long is damage: no write is under way for a second.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Bytes that do not verify for this long are damage, because no write takes a second.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Batches that one poll prints, so that a busy partition does not starve the others.
 const BATCHES_PER_POLL: usize = 4096;
 /// Read-ahead begins after this many batches, so that an idle partition costs one small read.
 const READ_AHEAD_AFTER: usize = 8;
 
-/// A segment is cut to its length when it is sealed, perhaps while it is read: look again.
-fn calm(result: Result<bool, Failure>) -> Result<bool, Failure> {
-    match result {
-        Err(Failure::Shrank { .. }) => Ok(false),
-        result => result,
-    }
-}
-
-/// The end of the partition, as far as it was printed.
+/// A partition that is followed.
 pub(super) struct Tail {
-    partition: Partition,
-    segment: Segment,
-    source: Source,
-    here: Start,
-    /// Why what stands at `here` is no batch, when that was looked at last.
-    why: String,
-    coverage: Coverage,
+    output: Output,
+    /// It is `None` until the partition has a segment.
+    reader: Option<SegmentReader>,
     idle_since: Option<Instant>,
+    /// The first offset of a journal record that waits for its predecessors.
+    journal_offset: u64,
+    was_deletion_reported: bool,
     /// The directory holds a new partition, whose topic has not been looked up yet.
     pub(super) is_replaced: bool,
 }
 
+/// How far a partition was printed.
+struct Output {
+    partition: Partition,
+    /// Every offset below this one was printed, reported as missing or not requested.
+    next: u64,
+    coverage: Coverage,
+}
+
+impl Output {
+    fn new(partition: Partition, selection: &Selection) -> Output {
+        let mut coverage =
+            Coverage::new(&partition, &Backlog::default(), selection, Order::Forwards);
+        let offsets = listed_offsets(&partition).unwrap_or_else(|| {
+            let start = local_manifest(&partition.dir).map_or(0, |it| it.local.first_offset);
+            start..start
+        });
+        let next = offsets.start;
+        coverage.expect(offsets);
+        Output { partition, next, coverage }
+    }
+
+    fn print(
+        &mut self,
+        session: &mut Session,
+        rows: &mut Rows,
+        at: At<'_>,
+        batch: &Batch<'_>,
+    ) -> Result<(), Failure> {
+        let header = batch.header();
+        let end = header.end_offset().unwrap_or(u64::MAX);
+        self.coverage.batch(session, header)?;
+        if self.next < end && rows.selection.may_be_in(header) {
+            let at = At { names: self.partition.names.as_deref(), ..at };
+            rows.print(session, at, batch, self.next)?;
+        }
+        self.next = self.next.max(end);
+        Ok(())
+    }
+
+    /// Continues at `offset`, and reports any offsets before it that were not printed.
+    fn resume_at(
+        &mut self,
+        session: &mut Session,
+        selection: &Selection,
+        offset: u64,
+    ) -> Result<(), Failure> {
+        // A file that was named is not checked for gaps, but the rest of its partition is.
+        if !self.partition.whole {
+            let whole = Partition { whole: true, ..self.partition.clone() };
+            *self = Output { next: self.next, ..Output::new(whole, selection) };
+            self.coverage.skip_before(self.next);
+        }
+        self.next = self.next.max(offset);
+        self.coverage.resume_at(session, offset)
+    }
+}
+
 impl Tail {
-    /// Opens the partition at `from`; `None` if it has no segment.
+    /// Opens the partition at `from`. Returns `None` if it was deleted since it was listed.
     pub(super) fn open(
-        session: &Session,
+        session: &mut Session,
         partition: Partition,
         from: From,
         selection: &Selection,
     ) -> Result<Option<Tail>, Failure> {
-        let mut coverage = coverage(&partition, selection);
+        let mut selection = selection.clone();
+        if let From::Offset(offset) = from {
+            selection.offsets.start = selection.offsets.start.max(offset);
+            selection.is_range_explicit = true;
+        }
+        let mut tail = Tail::new(partition, &selection);
+        let partition = &tail.output.partition;
         let segments = &partition.segments;
         let begins = |s: &Segment| s.named_offset.is_none_or(|at| at <= selection.offsets.start);
         let segment = match from {
@@ -70,255 +123,257 @@ impl Tail {
             From::End => segments.last(),
             From::Offset(_) => segments.iter().rev().find(|s| begins(s)).or(segments.first()),
         };
-        let Some(segment) = segment.cloned() else {
-            return Ok(None);
-        };
-        let mut source = match open(session, &segment) {
-            Err(failure) if segment.vanished(&failure) => {
-                let Some(now) = discover::relisted(&partition.dir) else { return Ok(None) };
-                let now = Partition { names: partition.names, ..now };
-                return Tail::open(session, now, from, selection);
-            }
-            source => source?,
-        };
-        let known = known(&partition, &segment);
-        let mut here = Start::first(known);
-        let mut index = Index::open(&segment.path, segment.links, reading(session));
-        match (from, &mut index) {
-            (From::Start, _) => {}
-            (From::Offset(_), None) => {}
-            (From::Offset(_), Some(index)) => {
-                here = index.before(&mut source, known, selection, false)?.unwrap_or(here);
-            }
-            (From::End, index) => {
-                if let Some(index) = index {
-                    let end = source.len();
-                    here = index.at_most(&mut source, known, end, u64::MAX)?.unwrap_or(here);
+        match segment {
+            Some(segment) => {
+                match SegmentReader::open(session, partition, segment, from, &selection) {
+                    Err(failure) if segment.vanished(&failure) => {
+                        let Some(now) = tail.relisted() else { return Ok(None) };
+                        return Tail::open(session, now, from, &selection);
+                    }
+                    reader => tail.reader = Some(reader?),
                 }
-                here = source.again_if_cut(|source| end_of(source, known, here))?;
-                coverage.skip_before(here.next_offset.unwrap_or(0));
             }
+            None => tail.output.coverage.finish(session)?,
         }
-        source.refresh()?;
-        Ok(Some(Tail {
-            partition,
-            segment,
-            source,
-            here,
-            why: String::new(),
-            coverage,
+        match from {
+            From::Start => {}
+            From::End => tail.start_at(tail.segments_end().unwrap_or(0)),
+            From::Offset(offset) => tail.start_at(offset),
+        }
+        Ok(Some(tail))
+    }
+
+    fn new(partition: Partition, selection: &Selection) -> Tail {
+        Tail {
+            output: Output::new(partition, selection),
+            reader: None,
             idle_since: None,
+            journal_offset: 0,
+            was_deletion_reported: false,
             is_replaced: false,
-        }))
+        }
     }
 
     /// Takes the names from a new listing of the partition.
     pub(super) fn identify(&mut self, listed: Partition) {
-        (self.partition.names, self.is_replaced) = (listed.names, false);
+        (self.output.partition.names, self.is_replaced) = (listed.names, false);
     }
 
-    /// Prints what has arrived, and returns whether to poll again without waiting.
+    /// The number that identifies the partition's records in a journal.
+    pub(super) fn incarnation(&self) -> Option<u64> {
+        self.output.coverage.incarnation()
+    }
+
+    /// False if a file was named instead of the partition.
+    pub(super) fn is_whole(&self) -> bool {
+        self.output.partition.whole
+    }
+
+    pub(super) fn next_offset(&self) -> u64 {
+        self.output.next
+    }
+
+    /// Leaves out the offsets before `offset`, which the user did not request.
+    pub(super) fn start_at(&mut self, offset: u64) {
+        self.output.next = self.output.next.max(offset);
+        self.output.coverage.skip_before(offset);
+    }
+
+    /// Notes that a journal continues at `offset`. An engine journals a batch only after its predecessors
+    /// are stored, so those that the segments do not supply are missing.
+    pub(super) fn journal_resumes_at(&mut self, offset: u64) {
+        self.journal_offset = offset;
+    }
+
+    /// Prints the selected messages of `batch` that were not printed before.
+    pub(super) fn print(
+        &mut self,
+        session: &mut Session,
+        rows: &mut Rows,
+        at: At<'_>,
+        batch: &Batch<'_>,
+    ) -> Result<(), Failure> {
+        self.output.print(session, rows, at, batch)
+    }
+
+    /// Prints what has arrived in the segments, and returns whether to poll again without waiting.
     pub(super) fn poll(
         &mut self,
         session: &mut Session,
         rows: &mut Rows,
         is_done: &dyn Fn(&Rows) -> bool,
     ) -> Result<bool, Failure> {
-        self.source.refresh()?;
-        self.source.expect(Pattern::Sparse);
-        let mut count = 0;
-        while count < BATCHES_PER_POLL && !is_done(rows) && calm(self.next_batch(session, rows))? {
+        // The listing comes first: a segment that has a successor is complete when it is read.
+        let listed = self.relisted();
+        let polled = self
+            .read(session, rows, is_done)
+            .and_then(|has_more| Ok(has_more || self.move_on(session, listed, &rows.selection)?));
+        if let Some(reader) = &mut self.reader {
+            // This frees the read buffer.
+            reader.source.refresh()?;
+        }
+        match polled {
+            // Sealing truncates a segment to its length, perhaps during the read.
+            Err(Failure::Shrank { .. }) => Ok(true),
+            polled => polled,
+        }
+    }
+
+    /// The partition with the segments that it has now; `None` if it was deleted.
+    pub(super) fn relisted(&self) -> Option<Partition> {
+        let Partition { dir, names, .. } = &self.output.partition;
+        Some(Partition { names: names.clone(), ..discover::relisted(dir)? })
+    }
+
+    /// The offset after the last batch that was read from a segment.
+    fn segments_end(&self) -> Option<u64> {
+        self.reader.as_ref()?.here.next_offset
+    }
+
+    /// Prints batches of the open segment, and returns whether it stopped before the last one.
+    fn read(
+        &mut self,
+        session: &mut Session,
+        rows: &mut Rows,
+        is_done: &dyn Fn(&Rows) -> bool,
+    ) -> Result<bool, Failure> {
+        let Some(reader) = &mut self.reader else { return Ok(false) };
+        reader.source.refresh()?;
+        reader.source.expect(Pattern::Sparse);
+        let (mut count, was_invalid) = (0, reader.is_at_invalid_bytes());
+        while count < BATCHES_PER_POLL
+            && !is_done(rows)
+            && reader.next_batch(|at, batch| self.output.print(session, rows, at, batch))?
+        {
             count += 1;
             self.idle_since = None;
             if count == READ_AHEAD_AFTER {
-                self.source.expect(Pattern::Sequential);
+                reader.source.expect(Pattern::Sequential);
             }
         }
-        self.source.expect(Pattern::Sequential);
-        let has_more = count == BATCHES_PER_POLL
-            || is_done(rows)
-            || calm(self.move_on(session, &rows.selection))?;
-        // Frees the read buffer.
-        self.source.refresh()?;
-        Ok(has_more)
-    }
-
-    /// No batch is readable here: continues in the next segment, or after lasting damage.
-    fn move_on(&mut self, session: &mut Session, selection: &Selection) -> Result<bool, Failure> {
-        let is_overdue = self.idle_since.get_or_insert_with(Instant::now).elapsed() >= PATIENCE;
-        let has_moved =
-            self.roll(session, selection, is_overdue)? || is_overdue && self.step_over(session)?;
-        if has_moved || is_overdue {
+        // A write that has just begun gets the whole timeout.
+        if reader.is_at_invalid_bytes() && !was_invalid {
             self.idle_since = None;
         }
-        if is_overdue && !has_moved {
-            self.coverage.finish(session)?;
-        }
-        Ok(has_moved)
+        reader.source.expect(Pattern::Sequential);
+        Ok(count == BATCHES_PER_POLL || is_done(rows))
     }
 
-    /// Prints the batch that stands here, if it is there, and goes behind it.
-    fn next_batch(&mut self, session: &mut Session, rows: &mut Rows) -> Result<bool, Failure> {
-        let (at, len) = (self.here.at, self.source.len());
-        let expect = Expect {
-            partition_id: self.here.partition_id,
-            next_offset: self.here.next_offset,
-            after_timestamp: None,
-            time_may_go_back: true,
-        };
-        let mut need = BATCH_HEADER_LEN as u64;
-        for _ in 0..2 {
-            let window = self.source.window(at, need)?;
-            if window.len() < BATCH_HEADER_LEN
-                || first_nonzero(&window[..BATCH_HEADER_LEN]).is_none()
-            {
-                self.why.clear();
-                return Ok(false);
-            }
-            match Scan::new(at, len, 0, expect).next(window) {
-                Step::NeedBytes { len } => need = len,
-                Step::Batch { batch, .. } => {
-                    let header = *batch.header();
-                    self.coverage.batch(session, &header)?;
-                    if rows.selection.may_be_in(&header) {
-                        let names = self.partition.names.as_deref();
-                        let place = At { names, ..At::in_segment(&self.segment, at) };
-                        rows.print(session, place, &batch)?;
+    /// No batch is readable here. Continues after lasting damage, in another segment or in the journal,
+    /// and returns whether it did.
+    fn move_on(
+        &mut self,
+        session: &mut Session,
+        listed: Option<Partition>,
+        selection: &Selection,
+    ) -> Result<bool, Failure> {
+        let is_overdue =
+            self.idle_since.get_or_insert_with(Instant::now).elapsed() >= WRITE_TIMEOUT;
+        if is_overdue {
+            self.idle_since = None;
+        }
+        if let Some(reader) = &mut self.reader
+            && is_overdue
+            && reader.step_over(session)?
+        {
+            return Ok(true);
+        }
+        let has_moved = match (&mut self.reader, listed) {
+            (Some(reader), Some(listed)) if reader.is_current() => {
+                match successor(&listed, &reader.segment) {
+                    Some(next)
+                        if is_overdue
+                            || next.named_offset == reader.here.next_offset
+                                && reader.source.zeros_to_end(reader.here.at)? =>
+                    {
+                        self.roll(session, &listed, next, selection)?
                     }
-                    self.here = Start::behind(at, &header);
-                    return Ok(true);
+                    _ => false,
                 }
-                Step::Torn { why, .. } if why.is_newer_format() => {
-                    return Err(Failure::not_ours(self.source.path(), why.to_string()));
-                }
-                Step::Torn { why, .. } | Step::Corrupt { why, .. } => {
-                    self.why = why.to_string();
-                    return Ok(false);
-                }
-                Step::End { .. } => return Ok(false),
             }
+            _ => self.reopen(session, selection, is_overdue)?,
+        };
+        if has_moved || !is_overdue {
+            return Ok(has_moved);
         }
-        Ok(false)
+        if self.output.next < self.journal_offset {
+            self.output.resume_at(session, selection, self.journal_offset)?;
+            return Ok(true);
+        }
+        self.output.coverage.finish(session).map(|()| false)
     }
 
-    /// Goes on with another segment, if this one ends here: where the log goes on in the next, and
-    /// where retention or a purge took this one away. What is left in this one keeps us here until
-    /// `patience_ended`.
-    fn roll(
+    /// Looks for a segment when the partition had none, or retention or a purge has removed the open one.
+    fn reopen(
         &mut self,
         session: &mut Session,
         selection: &Selection,
-        patience_ended: bool,
+        is_overdue: bool,
     ) -> Result<bool, Failure> {
-        let Some(partition) = discover::relisted(&self.partition.dir) else { return Ok(false) };
-        // Under the same name it may be another file: a purge begins anew.
-        let is_there = partition.segments.iter().any(|segment| segment.path == self.segment.path)
-            && self.source.is_at(&self.segment.path);
-        let is_replaced = !is_there && self.coverage.is_replaced();
-        let own = self.segment.named_offset;
-        let later = partition.segments.iter().find(|segment| segment.named_offset > own);
-        let next = match if is_replaced { partition.segments.first() } else { later } {
-            Some(next) => next,
-            None if is_there => return Ok(false),
-            None => match partition.segments.last() {
-                Some(next) => next,
-                None => return Ok(false),
-            },
-        };
-        // Its end is known now: once more, in case the last batch came just before.
-        self.source.refresh()?;
-        let (at, expected) = (self.here.at, self.here.next_offset);
-        if is_there
-            && !patience_ended
-            && (!self.source.zeros_to_end(at)? || next.named_offset != expected)
-        {
+        let (listed, dir) = (self.relisted(), &self.output.partition.dir);
+        let (was, now) = (self.incarnation(), local_manifest(dir).map(|it| it.local.incarnation));
+        let Some(listed) = listed.filter(|_| now.is_some() || was.is_none()) else {
+            if is_overdue && !std::mem::replace(&mut self.was_deletion_reported, true) {
+                session
+                    .say(format_args!("{}: deleted; waiting for a new partition", Shown(dir)))?;
+            }
             return Ok(false);
-        }
-        if is_there && !self.source.zeros_to_end(at)? && self.step_over(session)? {
+        };
+        if now != was {
+            // The first listing may be from before the purge.
+            let Some(listed) = self.relisted() else { return Ok(false) };
+            self.restart(session, listed, selection)?;
+            self.is_replaced = true;
             return Ok(true);
         }
-        let next = next.clone();
-        self.source = match open(session, &next) {
-            Ok(source) => source,
-            Err(failure) if failure.is_not_found() => return Ok(false),
-            Err(failure) => return Err(failure),
+        let next = match &self.reader {
+            Some(reader) if reader.is_current() => None,
+            Some(reader) => successor(&listed, &reader.segment).or(listed.segments.last()),
+            None => listed.segments.first(),
         };
-        let (dir, begins) = (Shown(&partition.dir), next.named_offset.unwrap_or(0));
-        let expected = expected.unwrap_or(begins);
-        if is_replaced || expected > begins {
-            session
-                .say(format_args!("{dir}: purged or replaced; restarting at offset {begins}"))?;
-            (self.coverage, self.is_replaced) = (coverage(&partition, selection), is_replaced);
-        } else if !is_there && expected < begins {
-            let last = begins - 1;
-            session.say(format_args!(
-                "{dir}: offsets {expected} to {last} were deleted before they could be read"
-            ))?;
-        } else if !self.partition.whole {
-            self.coverage = coverage(&partition, selection);
-            self.coverage.skip_before(expected);
+        next.map_or(Ok(false), |next| self.roll(session, &listed, next, selection))
+    }
+
+    /// Continues with `next`, unless it was deleted since it was listed. Returns whether to poll again.
+    fn roll(
+        &mut self,
+        session: &mut Session,
+        listed: &Partition,
+        next: &Segment,
+        selection: &Selection,
+    ) -> Result<bool, Failure> {
+        let reader = match SegmentReader::open(session, listed, next, From::Start, selection) {
+            Err(failure) if failure.is_not_found() => return Ok(true),
+            reader => reader?,
+        };
+        let begins = next.named_offset.unwrap_or(0);
+        if self.segments_end() > Some(begins) {
+            let rest = Partition { segments: vec![next.clone()], ..listed.clone() };
+            self.restart(session, rest, selection)?;
+            self.start_at(begins);
         }
-        self.here = Start::first(known(&partition, &next));
-        self.partition = Partition { names: self.partition.names.take(), ..partition };
-        self.segment = next;
+        self.output.resume_at(session, selection, begins)?;
+        (self.reader, self.idle_since) = (Some(reader), None);
         Ok(true)
     }
 
-    /// Looks for a batch behind what does not verify here, and goes there.
-    fn step_over(&mut self, session: &mut Session) -> Result<bool, Failure> {
-        let at = self.here.at;
-        if self.why.is_empty() {
-            return Ok(false);
+    /// Forgets what was printed, because the offsets now belong to other messages.
+    fn restart(
+        &mut self,
+        session: &mut Session,
+        listed: Partition,
+        selection: &Selection,
+    ) -> Result<(), Failure> {
+        let was_created = self.reader.is_some() || self.incarnation().is_some();
+        *self = Tail::new(listed, selection);
+        if was_created {
+            let (dir, next) = (Shown(&self.output.partition.dir), self.output.next);
+            session.say(format_args!("{dir}: purged or replaced; restarting at offset {next}"))?;
         }
-        let anchor = match (self.here.partition_id, self.here.next_offset) {
-            (Some(partition_id), Some(next_offset)) => Some(Anchor { partition_id, next_offset }),
-            _ => None,
-        };
-        let mut effort = Effort::of_file(self.source.len());
-        let Next::At(next) = resync::find(&mut self.source, at, anchor, &mut effort)? else {
-            return Ok(false);
-        };
-        session.damage();
-        let (path, why) = (Shown(&self.segment.path), &self.why);
-        session.say(format_args!("{path}: damage at {at}: {why}; resuming at {next}"))?;
-        self.here = Start { at: next, next_offset: None, ..self.here };
-        self.why.clear();
-        Ok(true)
+        Ok(())
     }
 }
 
-fn coverage(partition: &Partition, selection: &Selection) -> Coverage {
-    Coverage::new(partition, &Backlog::default(), selection, Order::Forwards)
-}
-
-/// Everything is read, never mapped: it grows.
-fn reading(session: &Session) -> Access {
-    Access { map: false, progress: false, ..session.access }
-}
-
-fn open(session: &Session, segment: &Segment) -> Result<Source, Failure> {
-    let source = Source::open(&segment.path, segment.links, reading(session))?;
-    // Its engine may lock it only a moment later.
-    source.around_cache();
-    Ok(source)
-}
-
-fn known(partition: &Partition, segment: &Segment) -> Known {
-    let nothing = Durable::nothing();
-    durable::known(partition, segment, &nothing)
-}
-
-/// Where the batches end that are there now.
-fn end_of(source: &mut Source, known: Known, from: Start) -> Result<Start, Failure> {
-    let mut here = from;
-    walk_from(source, known, from, &mut |event| match event {
-        Event::Batch { at, batch, .. } => {
-            let header: &BatchHeader = batch.header();
-            here = Start::behind(at, header);
-            Ok(Flow::Continue)
-        }
-        // What is behind it is looked at as what comes.
-        Event::Damage { .. } => Ok(Flow::Continue),
-    })?;
-    Ok(here)
+fn successor<'a>(partition: &'a Partition, segment: &Segment) -> Option<&'a Segment> {
+    partition.segments.iter().find(|it| it.named_offset > segment.named_offset)
 }

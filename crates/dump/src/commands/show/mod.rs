@@ -1,15 +1,18 @@
 //! `show`: the batches or messages that are selected, one line each, as the walk finds them.
 
 pub(crate) mod args;
+pub(crate) mod last;
 
 use corelog_format::{Batch, Frame};
 
+use self::last::{OnMessages, oldest_first};
 use crate::failure::Failure;
 use crate::output::json::List;
+use crate::output::render;
 use crate::output::rows::{self, Shape};
 use crate::scan::newest::newest_first;
 use crate::scan::select::Selection;
-use crate::scan::visit::{At, OnBatch, Order, each_batch};
+use crate::scan::visit::{At, Order};
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
@@ -38,6 +41,7 @@ pub(crate) fn run(
     mut rows: Rows,
 ) -> Result<(), Failure> {
     rows.shape.partition = partitions.len() > 1;
+    rows.shape.messages |= rows.selection.last.is_some();
     if rows.shape.in_list {
         let name = if rows.shape.messages { "messages" } else { "batches" };
         rows.list = Some(List::begin(&mut session.out, name)?);
@@ -45,42 +49,53 @@ pub(crate) fn run(
     if rows.limit > 0 {
         let selection = rows.selection.clone();
         let order = rows.order;
-        let on: &mut OnBatch<'_> = &mut |session, at, batch| {
-            rows.print(session, at, &batch)?;
-            Ok(if rows.limit == 0 { Flow::Stop } else { Flow::Continue })
-        };
+        let on: &mut OnMessages<'_> =
+            &mut |session, at, batch, from| rows.print(session, at, &batch, from);
         match order {
-            Order::Forwards => each_batch(session, partitions, &selection, order, on)?,
-            Order::Backwards => newest_first(session, partitions, &selection, on)?,
+            Order::Forwards => oldest_first(session, partitions, &selection, on)?,
+            Order::Backwards => {
+                newest_first(session, partitions, &selection, &mut |session, at, batch| {
+                    on(session, at, batch, 0)
+                })?
+            }
         }
     }
     Ok(rows.list.map_or(Ok(()), |list| list.end(&mut session.out))?)
 }
 
 impl Rows {
-    /// Prints what is selected of a batch.
+    /// Prints what is selected of a batch from the offset `from` on, as far as the limit allows.
     pub(crate) fn print(
         &mut self,
         session: &mut Session,
         at: At<'_>,
         batch: &Batch<'_>,
-    ) -> Result<(), Failure> {
-        if !self.shape.messages {
-            if self.selection.takes_some_of(batch) && self.begin_line(session)? {
-                let (path, shape) =
-                    (at.path, Shape { journal: at.journal, names: at.names, ..self.shape });
-                let style = session.style;
-                rows::batch(&mut session.out, path, at.position, batch.header(), shape, style)?;
-            }
-            return Ok(());
-        }
+        from: u64,
+    ) -> Result<Flow, Failure> {
+        let header = batch.header();
+        let mut frames = batch.frames().filter(|frame| render::offset(header, frame) >= from);
         match self.order {
-            Order::Forwards => self.messages(session, at, batch, batch.frames()),
+            _ if self.limit == 0 => {}
+            _ if !self.shape.messages => {
+                if frames.any(|it| self.selection.takes(header, &it)) && self.begin_line(session)? {
+                    let shape = Shape { journal: at.journal, names: at.names, ..self.shape };
+                    rows::batch(
+                        &mut session.out,
+                        at.path,
+                        at.position,
+                        header,
+                        shape,
+                        session.style,
+                    )?;
+                }
+            }
+            Order::Forwards => self.messages(session, at, batch, frames)?,
             Order::Backwards => {
-                let frames: Vec<Frame<'_>> = batch.frames().collect();
-                self.messages(session, at, batch, frames.into_iter().rev())
+                let frames: Vec<Frame<'_>> = frames.collect();
+                self.messages(session, at, batch, frames.into_iter().rev())?;
             }
         }
+        Ok(if self.limit == 0 { Flow::Stop } else { Flow::Continue })
     }
 
     fn messages<'f>(

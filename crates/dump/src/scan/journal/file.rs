@@ -225,7 +225,7 @@ fn has_damaged_slot(source: &mut Source) -> Result<bool, Failure> {
     Ok(slots.any(|slot| JournalHead::pick(slot, &[0; SLOT_LEN]).is_err()))
 }
 
-fn read_head(file: &Segment, source: &mut Source) -> Result<Head, Failure> {
+pub(super) fn read_head(file: &Segment, source: &mut Source) -> Result<Head, Failure> {
     loop {
         let slots = source.window(0, JOURNAL_RING_AT)?;
         let (a, b) = slots.split_at(slots.len().min(SLOT_LEN));

@@ -1,37 +1,44 @@
 //! Merges a partition's backlog into the batches of its segments, in order of offset.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 
 use corelog_format::JournalRecord;
 
 use super::backlog::{Backlog, end_offset};
 use super::file::Journal;
-use crate::failure::{Failure, Shown};
+use crate::failure::Failure;
 use crate::scan::select::Selection;
-use crate::scan::visit::{At, OnBatch, Order};
+use crate::scan::visit::{At, OnBatch, Order, in_partition};
 use crate::scan::walk::Flow;
 use crate::session::Session;
-use crate::source::discover::Partition;
+use crate::source::discover::{self, Partition};
 
 /// The selected batches of a backlog that are still to be visited.
 pub(crate) struct Merge<'a> {
+    partition: &'a Partition,
     /// In the order of the visit.
     left: VecDeque<(Rc<Journal>, JournalRecord)>,
     selection: &'a Selection,
     order: Order,
-    /// Batches whose place an engine reused before they were read.
-    missed: u64,
+    /// The offsets of the latest run of records that an engine overwrote before they were read.
+    drained: Option<Range<u64>>,
 }
 
 impl<'a> Merge<'a> {
-    pub(crate) fn new(backlog: Backlog, selection: &'a Selection, order: Order) -> Merge<'a> {
+    pub(crate) fn new(
+        partition: &'a Partition,
+        backlog: Backlog,
+        selection: &'a Selection,
+        order: Order,
+    ) -> Merge<'a> {
         let (mut left, offsets) = (backlog.records, &selection.offsets);
         left.retain(|(_, it)| offsets.start < end_offset(it) && it.base_offset < offsets.end);
         if order == Order::Backwards {
             left.reverse();
         }
-        Merge { left: left.into(), selection, order, missed: 0 }
+        Merge { partition, left: left.into(), selection, order, drained: None }
     }
 
     /// Visits what comes before the segment's batch at `offset`, or with `None` all that is left. A batch
@@ -53,6 +60,9 @@ impl<'a> Merge<'a> {
                 continue;
             }
             let flow = journal.with_batch(&record, session.access, |position, batch| {
+                if self.visit_drained(session, on)? == Flow::Stop {
+                    return Ok(Flow::Stop);
+                }
                 let (path, journal) = (&journal.file.path, Some(record.incarnation));
                 match selection.may_be_in(batch.header()) {
                     true => on(session, At { path, position, journal, names: None }, batch),
@@ -62,26 +72,28 @@ impl<'a> Merge<'a> {
             match flow {
                 Some(Flow::Continue) => {}
                 Some(Flow::Stop) => return Ok(Flow::Stop),
-                // The later ones would follow a gap.
-                None if order == Order::Forwards => {
-                    self.missed += 1 + std::mem::take(&mut self.left).len() as u64;
+                None => {
+                    let (start, end) = (record.base_offset, end_offset(&record));
+                    let run = self.drained.get_or_insert(start..end);
+                    *run = run.start.min(start)..run.end.max(end);
                 }
-                None => self.missed += 1,
             }
         }
-        Ok(Flow::Continue)
+        self.visit_drained(session, on)
     }
 
-    /// Says how many batches were missed.
-    pub(crate) fn end(self, session: &mut Session, partition: &Partition) -> Result<(), Failure> {
-        if self.missed == 0 {
-            return Ok(());
-        }
-        session.say(format_args!(
-            "{}: up to {} of the newest batches are left out because the engine moved them from \
-             the journal to the segment during the read; run the command again",
-            Shown(&partition.dir),
-            self.missed
-        ))
+    /// Reads the overwritten batches from the segments, to which the engine has copied them first.
+    fn visit_drained(
+        &mut self,
+        session: &mut Session,
+        on: &mut OnBatch<'_>,
+    ) -> Result<Flow, Failure> {
+        let Some(run) = self.drained.take() else { return Ok(Flow::Continue) };
+        let selected = &self.selection.offsets;
+        let offsets = run.start.max(selected.start)..run.end.min(selected.end);
+        let selection = Selection { offsets, ..self.selection.clone() };
+        let relisted = discover::relisted(&self.partition.dir);
+        let now = relisted.as_ref().unwrap_or(self.partition);
+        in_partition(session, now, Backlog::default(), Some(run), &selection, self.order, on)
     }
 }

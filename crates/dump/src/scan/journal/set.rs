@@ -129,12 +129,7 @@ impl Journals {
             return Ok(());
         }
         for journal in self.all.iter().filter(|journal| journal.has_loss()) {
-            session.damage();
-            session.say(format_args!(
-                "{}: damaged, so the last batches of its partitions may be missing; run \
-                 corelog-dump journal for details",
-                Shown(&journal.file.path)
-            ))?;
+            report_loss(session, &journal.file.path)?;
         }
         Ok(())
     }
@@ -142,6 +137,25 @@ impl Journals {
     /// What to do about records that cannot be identified.
     pub(crate) fn loss_remedy() -> String {
         "restore the file, or accept the loss with `corelog-broker --losses`".to_owned()
+    }
+}
+
+/// Reports that synced records of the journal at `path` are unreadable.
+pub(super) fn report_loss(session: &mut Session, path: &Path) -> Result<(), Failure> {
+    session.damage();
+    session.say(format_args!(
+        "{}: damaged, so the last batches of its partitions may be missing; run corelog-dump \
+         journal for details",
+        Shown(path)
+    ))
+}
+
+/// The journal files that are in `dir` now. The directory need not exist.
+pub(crate) fn files_in(dir: &Path) -> Result<Vec<Segment>, Failure> {
+    let mut journals = Journals { dir: dir.to_owned(), ..Journals::default() };
+    match journals.list() {
+        Err(failure) if failure.is_not_found() => Ok(Vec::new()),
+        files => files,
     }
 }
 

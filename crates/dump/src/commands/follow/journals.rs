@@ -1,0 +1,154 @@
+//! Passes the new records of the journals to the partitions that are followed.
+//!
+//! A record is deferred if its partition is not known yet, or has not printed the batches before it. Only
+//! the position of the first such record is kept, and the journal is read again from there once the
+//! partition is ready. Memory therefore grows with the number of partitions, not with their backlogs.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use corelog_format::JOURNAL_DIR;
+
+use super::segment::reading;
+use super::tail::Tail;
+use crate::commands::show::Rows;
+use crate::failure::Failure;
+use crate::scan::journal::feed::{Feed, Record};
+use crate::scan::journal::set::files_in;
+use crate::scan::records::data_dir;
+use crate::session::Session;
+
+/// Bytes that one poll reads of a journal, so that a busy one does not starve the others.
+const BYTES_PER_POLL: u64 = 8 << 20;
+
+/// The followed partitions, by incarnation.
+pub(super) type Tails<'a> = HashMap<u64, &'a mut Tail>;
+
+/// The journals that may hold batches of the followed partitions.
+#[derive(Default)]
+pub(super) struct Journals {
+    dirs: BTreeSet<PathBuf>,
+    readers: BTreeMap<PathBuf, Reader>,
+}
+
+struct Reader {
+    feed: Feed,
+    /// By incarnation.
+    deferred: HashMap<u64, Deferred>,
+}
+
+/// The records of one partition that were passed over.
+struct Deferred {
+    first_group: u64,
+    last_group: u64,
+    offsets: Range<u64>,
+}
+
+impl Journals {
+    /// Watches the journal directory that belongs to `partition`, even if it does not exist yet.
+    pub(super) fn watch(&mut self, partition: &Path) {
+        self.dirs.extend(data_dir(partition).map(|home| home.join(JOURNAL_DIR)));
+    }
+
+    /// Finds where each journal ends now, for [`Journals::skip_to`].
+    pub(super) fn ends(&mut self, session: &mut Session) -> Result<Vec<u64>, Failure> {
+        self.relist(session)?;
+        self.readers.values_mut().map(|it| it.feed.end(session)).collect()
+    }
+
+    /// Makes each partition start after its last record before `ends`.
+    pub(super) fn skip_to(
+        &mut self,
+        session: &mut Session,
+        ends: &[u64],
+        mut tails: Tails<'_>,
+    ) -> Result<(), Failure> {
+        for (Reader { feed, deferred }, end) in self.readers.values_mut().zip(ends) {
+            let mut skip = |_: &mut Session, record: Record<'_>| {
+                match tails.get_mut(&record.incarnation).filter(|tail| tail.is_whole()) {
+                    Some(tail) => tail.start_at(offsets(&record).end),
+                    None => defer(deferred, &record),
+                }
+                Ok(())
+            };
+            while feed.position() < *end && feed.read_to(session, *end, &mut skip)? {}
+        }
+        Ok(())
+    }
+
+    /// Prints what has arrived, and returns whether to poll again without waiting.
+    pub(super) fn poll(
+        &mut self,
+        session: &mut Session,
+        mut tails: Tails<'_>,
+        rows: &mut Rows,
+    ) -> Result<bool, Failure> {
+        self.relist(session)?;
+        let mut has_more = false;
+        for reader in self.readers.values_mut() {
+            reader.resume(&mut tails);
+            let Reader { feed, deferred } = reader;
+            let limit = feed.position() + BYTES_PER_POLL;
+            has_more |= feed.read_to(session, limit, &mut |session, record| {
+                match tails.get_mut(&record.incarnation) {
+                    Some(tail) if offsets(&record).start <= tail.next_offset() => {
+                        tail.print(session, rows, record.at, &record.batch)?;
+                    }
+                    _ => defer(deferred, &record),
+                }
+                Ok(())
+            })?;
+        }
+        Ok(has_more)
+    }
+
+    /// Opens the journals that an engine has created, and closes those that it has removed.
+    fn relist(&mut self, session: &Session) -> Result<(), Failure> {
+        self.readers.retain(|_, reader| reader.feed.is_current());
+        for dir in &self.dirs {
+            for file in files_in(dir)? {
+                let Entry::Vacant(entry) = self.readers.entry(file.path.clone()) else { continue };
+                match Feed::open(file, reading(session)) {
+                    Err(failure) if failure.is_not_found() => {}
+                    feed => _ = entry.insert(Reader { feed: feed?, deferred: HashMap::new() }),
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    /// Goes back to the deferred records that can be printed now, and forgets those that were drained.
+    fn resume(&mut self, tails: &mut Tails<'_>) {
+        self.deferred.retain(|incarnation, deferred| match tails.get_mut(incarnation) {
+            _ if deferred.last_group < self.feed.start() => false,
+            None => true,
+            Some(tail) if tail.next_offset() < deferred.offsets.start => {
+                tail.journal_resumes_at(deferred.offsets.start);
+                true
+            }
+            Some(tail) => {
+                if tail.next_offset() < deferred.offsets.end {
+                    self.feed.rewind(deferred.first_group);
+                }
+                false
+            }
+        });
+    }
+}
+
+fn offsets(record: &Record<'_>) -> Range<u64> {
+    let header = record.batch.header();
+    header.base_offset..header.end_offset().unwrap_or(u64::MAX)
+}
+
+fn defer(deferred: &mut HashMap<u64, Deferred>, record: &Record<'_>) {
+    let (group, offsets) = (record.group, offsets(record));
+    let first = Deferred { first_group: group, last_group: group, offsets: offsets.clone() };
+    let all = deferred.entry(record.incarnation).or_insert(first);
+    all.last_group = all.last_group.max(group);
+    all.offsets.end = all.offsets.end.max(offsets.end);
+}

@@ -1,0 +1,208 @@
+//! Reads a journal group by group while an engine writes it. Only one read window is in memory.
+//!
+//! An engine overwrites a group only after its batches are in their segments and the head's `start` has
+//! passed it. A reader that was overtaken therefore continues at `start`, and finds the rest in the segments.
+
+use corelog_format::layout::{Field, journal_group as group, journal_record as record};
+use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead, UnverifiedBatch};
+use corelog_io::BLOCK;
+
+use super::file::{Head, Journal, read_head};
+use super::set::report_loss;
+use crate::failure::Failure;
+use crate::scan::visit::At;
+use crate::session::Session;
+use crate::source::discover::Segment;
+use crate::source::map::Pattern;
+use crate::source::{Access, Source};
+
+/// A longer group counts as damage. An engine's groups have at most 512 KiB.
+const GROUP_BYTES_MAX: u64 = 64 << 20;
+/// Read-ahead begins after this many bytes, so that a quiet journal costs only small reads.
+const READ_AHEAD_AFTER: u64 = 32 << 10;
+
+/// A verified record.
+pub(crate) struct Record<'a> {
+    /// The position of its group, for [`Feed::rewind`].
+    pub(crate) group: u64,
+    pub(crate) incarnation: u64,
+    pub(crate) at: At<'a>,
+    pub(crate) batch: Batch<'a>,
+}
+
+/// What is called with each record.
+pub(crate) type OnRecord<'f> = dyn FnMut(&mut Session, Record<'_>) -> Result<(), Failure> + 'f;
+
+/// A position in one journal file.
+pub(crate) struct Feed {
+    file: Segment,
+    source: Source,
+    /// The position of the next group.
+    position: u64,
+    /// The position of the oldest group that the engine still keeps.
+    start: u64,
+    /// A break below this position is damage. Any other is the end of the journal for now.
+    synced: u64,
+    has_lost_head: bool,
+    was_loss_reported: bool,
+}
+
+impl Feed {
+    /// Opens the journal at its oldest group. `access` must not map files.
+    pub(crate) fn open(file: Segment, access: Access) -> Result<Feed, Failure> {
+        let source = file.open(access)?;
+        source.around_cache();
+        // The head lags, and after a crash nothing updates it. The groups then state what was synced.
+        let synced = if source.is_live() { 0 } else { Journal::read(&file, access)?.ring.synced };
+        let (has_lost_head, was_loss_reported) = (false, false);
+        Ok(Feed { file, source, position: 0, start: 0, synced, has_lost_head, was_loss_reported })
+    }
+
+    /// False once a restarted engine has replayed and removed the file.
+    pub(crate) fn is_current(&self) -> bool {
+        self.source.is_at(&self.file.path)
+    }
+
+    /// The position of the oldest group that can still be read.
+    pub(crate) fn start(&self) -> u64 {
+        self.start
+    }
+
+    /// The position of the next group.
+    pub(crate) fn position(&self) -> u64 {
+        self.position.max(self.start)
+    }
+
+    /// Goes back to the group at `position`, if that was passed.
+    pub(crate) fn rewind(&mut self, position: u64) {
+        self.position = self.position.min(position);
+    }
+
+    /// Finds the present end by reading only the newest groups. The feed's position does not change.
+    pub(crate) fn end(&mut self, session: &mut Session) -> Result<u64, Failure> {
+        let Some(head) = self.head(session)? else { return Ok(0) };
+        let position = std::mem::replace(&mut self.position, head.synced);
+        self.read_to(session, head.start + head.size, &mut |_, _| Ok(()))?;
+        Ok(std::mem::replace(&mut self.position, position))
+    }
+
+    /// Calls `on` with the records of the groups that begin below `limit`. Returns whether more may be
+    /// readable at once.
+    pub(crate) fn read_to(
+        &mut self,
+        session: &mut Session,
+        limit: u64,
+        on: &mut OnRecord<'_>,
+    ) -> Result<bool, Failure> {
+        let Some(head) = self.head(session)? else { return Ok(false) };
+        self.position = self.position();
+        let (began, mut is_in_damage) = (self.position, false);
+        while self.position < limit && !(head.is_closed && self.position >= head.synced) {
+            let (position, is_synced) = (self.position, self.position < self.synced);
+            if position - began >= READ_AHEAD_AFTER {
+                self.source.expect(Pattern::Sequential);
+            }
+            let found = read_group(&mut self.source, &self.file, &head, position)?;
+            let is_intact = found.as_ref().is_some_and(|it| it.is_intact);
+            if !is_intact && !is_synced {
+                break;
+            }
+            self.position = found.as_ref().map_or(position + BLOCK as u64, |it| it.next);
+            found.into_iter().flat_map(|it| it.records).try_for_each(|it| on(session, it))?;
+            if !is_intact && !is_in_damage {
+                // The group was not damaged if the engine has reused its space since the head was read.
+                if self.head(session)?.is_none_or(|now| now.start > position) {
+                    return Ok(true);
+                }
+                self.report_loss(session)?;
+            }
+            is_in_damage = !is_intact;
+        }
+        // This frees the read buffer.
+        self.source.refresh()?;
+        Ok(self.position >= limit)
+    }
+
+    /// Reads the head again. Returns `None` while the file is being created, or if the head is lost.
+    fn head(&mut self, session: &mut Session) -> Result<Option<JournalHead>, Failure> {
+        if self.has_lost_head {
+            return Ok(None);
+        }
+        self.source.expect(Pattern::Sparse);
+        // The first attempt may coincide with the first write of the head.
+        for _ in 0..2 {
+            self.source.refresh()?;
+            match read_head(&self.file, &mut self.source)? {
+                Head::Valid(head) => {
+                    (self.start, self.synced) = (head.start, self.synced.max(head.synced));
+                    return Ok(Some(head));
+                }
+                Head::Blank => return Ok(None),
+                Head::Lost(_) => {}
+            }
+        }
+        self.has_lost_head = true;
+        self.report_loss(session).map(|()| None)
+    }
+
+    fn report_loss(&mut self, session: &mut Session) -> Result<(), Failure> {
+        match std::mem::replace(&mut self.was_loss_reported, true) {
+            true => Ok(()),
+            false => report_loss(session, &self.file.path),
+        }
+    }
+}
+
+/// A group whose header is intact.
+struct Group<'a> {
+    /// The records that verify.
+    records: Vec<Record<'a>>,
+    is_intact: bool,
+    /// The position of the next group.
+    next: u64,
+}
+
+/// Reads the group at `position`. A header is valid if it equals the one that an engine would write there.
+fn read_group<'a>(
+    source: &'a mut Source,
+    file: &'a Segment,
+    head: &JournalHead,
+    position: u64,
+) -> Result<Option<Group<'a>>, Failure> {
+    let byte = JOURNAL_RING_AT + position % head.size;
+    let Some(header) = source.window(byte, group::LEN as u64)?.first_chunk::<{ group::LEN }>()
+    else {
+        return Ok(None);
+    };
+    let len = number(header, group::LENGTH);
+    let len_max = GROUP_BYTES_MAX.min(head.size - position % head.size);
+    if !(group::LEN as u64..=len_max).contains(&len)
+        || *header != head.group_header(position, len as u32, number(header, group::SYNCED))
+    {
+        return Ok(None);
+    }
+    let Some(bytes) = source.window(byte, len)?.get(..len as usize) else { return Ok(None) };
+    let (mut records, mut is_intact, mut done) = (Vec::new(), true, group::LEN);
+    while let Some((header, rest)) = bytes[done..].split_first_chunk::<{ record::LEN }>()
+        && let Some(stored) = rest.get(..number(header, record::LENGTH) as usize)
+    {
+        let incarnation = number(header, record::INCARNATION);
+        let named = UnverifiedBatch::new(stored).ok().filter(|batch| {
+            *header == head.record_header(position + done as u64, incarnation, batch.header())
+        });
+        let batch_byte = byte + (done + record::LEN) as u64;
+        let at = At { journal: Some(incarnation), ..At::in_segment(file, batch_byte) };
+        match named.and_then(|batch| batch.verify().ok()) {
+            Some(batch) => records.push(Record { group: position, incarnation, at, batch }),
+            None => is_intact = false,
+        }
+        done += record::LEN + stored.len();
+    }
+    is_intact &= done == bytes.len();
+    Ok(Some(Group { records, is_intact, next: head.next_group(position + len) }))
+}
+
+/// The value of a little-endian field of at most eight bytes.
+fn number(header: &[u8], field: Field) -> u64 {
+    header[field.at..field.end()].iter().rfold(0, |value, byte| value << 8 | u64::from(*byte))
+}
