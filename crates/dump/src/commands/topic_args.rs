@@ -7,6 +7,8 @@ use clap::Args;
 use corelog_format::{ACCEPT_LOSS, JOURNAL_DIR, journal_file_name};
 
 use crate::failure::{Failure, Shown};
+use crate::output::names::Names;
+use crate::scan::catalog::directory;
 use crate::scan::records::{self, IncompleteBackup};
 use crate::scan::topics::{Topics, partition_key};
 use crate::source::discover::{self, Accept, Found, Partition};
@@ -19,7 +21,8 @@ pub(crate) struct TopicArgs {
     /// Select the stream with this name or, if there is none, with this id.
     #[arg(long, value_name = "NAME|ID")]
     stream: Option<String>,
-    /// Select topics with this name or, if there are none, with this id.
+    /// Select topics with this name or, if there are none, with this id. STREAM/TOPIC, as ls prints
+    /// it, selects the topic of one stream.
     #[arg(long, value_name = "NAME|ID")]
     topic: Option<String>,
     /// Select partitions with this id.
@@ -85,29 +88,53 @@ impl TopicArgs {
         !self.selects_topics() && self.partition.is_none()
     }
 
-    /// The keys of the selected topics. A name takes precedence over an id.
+    /// The keys of the selected topics. `--topic` is read as `STREAM/TOPIC` only if no topic has
+    /// exactly that name.
     fn selected(&self, topics: &Topics) -> BTreeSet<u32> {
-        let mut all: Vec<_> =
-            topics.all().map(|(key, it)| (key, [&it.stream_name, &it.topic_name])).collect();
-        for (level, wanted) in [&self.stream, &self.topic].into_iter().enumerate() {
-            let Some(wanted) = wanted else { continue };
-            match all.iter().any(|(_, names)| names[level] == wanted) {
-                true => all.retain(|(_, names)| names[level] == wanted),
-                false => {
-                    all.retain(|(key, _)| wanted.parse() == Ok([key >> 12, key & 0xfff][level]))
-                }
-            }
+        let mut all: Vec<_> = topics.all().collect();
+        if let Some(stream) = &self.stream {
+            all = matching(&all, Level::Stream, stream);
+        }
+        if let Some(topic) = &self.topic {
+            let plain = matching(&all, Level::Topic, topic);
+            all = if plain.is_empty() { qualified(&all, topic) } else { plain };
         }
         all.into_iter().map(|(key, _)| key).collect()
     }
 
-    /// The selected partition directories under `roots`, and the journals, that `home` has lost.
-    fn lost_files(&self, roots: &[PathBuf], home: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
+    /// Tells whether the partition with a given key is selected.
+    fn partition_filter(&self, topics: &Topics) -> impl Fn(u64) -> bool {
         let selected = self.selected(topics);
-        let is_selected = |key: u64| {
+        move |key| {
             selected.contains(&((key >> 20) as u32))
                 && self.partition.is_none_or(|id| id == key & 0xf_ffff)
-        };
+        }
+    }
+
+    /// The selected partitions under `paths` that were not `found` because they have never been
+    /// used. With a journal, those have no directory.
+    pub(crate) fn unused(&self, paths: &[PathBuf], found: &[Partition]) -> Vec<Partition> {
+        let found: BTreeSet<&PathBuf> = found.iter().map(|partition| &partition.dir).collect();
+        let mut unused = Vec::new();
+        for path in paths {
+            let Ok(root) = path.canonicalize() else { continue };
+            let home = home_above(&root).unwrap_or(&root);
+            let Ok(topics) = Topics::read(&home.join(CATALOG_FILE)) else { continue };
+            let is_selected = self.partition_filter(&topics);
+            let selected = topics.uncreated().filter(|(key, _)| is_selected(*key));
+            unused.extend(selected.filter_map(|(key, names)| {
+                let dir = path.join(home.join(directory(key)).strip_prefix(&root).ok()?);
+                let (id, segments, ignored) = (Some(key & 0xf_ffff), Vec::new(), Vec::new());
+                Some(Partition { dir, id, names, segments, whole: true, ignored })
+            }));
+        }
+        unused.retain(|partition| !found.contains(&partition.dir));
+        unused
+    }
+
+    /// The selected partition directories under `roots`, and the journals, that `home` has lost.
+    fn lost_files(&self, roots: &[PathBuf], home: &Path, topics: &Topics) -> BTreeSet<PathBuf> {
+        let is_selected = &self.partition_filter(topics);
         let dirs = topics.catalog.directories().map(|dir| home.join(dir));
         let mut lost: BTreeSet<PathBuf> = dirs
             .filter(|dir| roots.iter().any(|root| dir.starts_with(root)))
@@ -169,6 +196,41 @@ impl TopicArgs {
             stream.unwrap_or_default()
         )
     }
+}
+
+/// A topic's key in the catalog, and its names.
+type Topic<'a> = (u32, &'a Names);
+
+#[derive(Clone, Copy)]
+enum Level {
+    Stream,
+    Topic,
+}
+
+/// The topics whose name at `level` is `wanted` or, if there are none, whose id is.
+fn matching<'a>(all: &[Topic<'a>], level: Level, wanted: &str) -> Vec<Topic<'a>> {
+    let name_and_id = |&(key, names): &Topic<'a>| match level {
+        Level::Stream => (&names.stream_name, key >> 12),
+        Level::Topic => (&names.topic_name, key & 0xfff),
+    };
+    let is_name = all.iter().any(|it| name_and_id(it).0 == wanted);
+    let is_wanted = |topic: &Topic<'a>| {
+        let (name, id) = name_and_id(topic);
+        if is_name { name == wanted } else { wanted.parse() == Ok(id) }
+    };
+    all.iter().copied().filter(is_wanted).collect()
+}
+
+/// The topics that `STREAM/TOPIC` denotes. The printed form quotes unusual names and is unambiguous.
+/// Without the quotes, which a shell removes, any slash may be the separator.
+fn qualified<'a>(all: &[Topic<'a>], wanted: &str) -> Vec<Topic<'a>> {
+    if let Some(printed) = all.iter().find(|(_, names)| names.to_string() == wanted) {
+        return vec![*printed];
+    }
+    let split_at = |(at, _): (usize, &str)| {
+        matching(&matching(all, Level::Stream, &wanted[..at]), Level::Topic, &wanted[at + 1..])
+    };
+    wanted.match_indices('/').flat_map(split_at).collect()
 }
 
 pub(super) fn add_names(found: &mut Found) -> Catalogs {

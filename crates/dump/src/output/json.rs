@@ -52,6 +52,12 @@ impl List {
         out.write_all(std::mem::replace(&mut self.separator, ",\n").as_bytes())
     }
 
+    /// Closes this list, and opens another one in the same document.
+    pub(crate) fn begin_next(&mut self, out: Out<'_>, name: &str) -> io::Result<()> {
+        self.separator = "\n";
+        write!(out, "\n],\"{name}\":[")
+    }
+
     /// Closes the document.
     pub(crate) fn end(self, out: Out<'_>) -> io::Result<()> {
         writeln!(out, "\n]}}")

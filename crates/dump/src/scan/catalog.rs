@@ -35,11 +35,19 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// The partition directories that must exist, relative to the data directory.
     pub(crate) fn directories(&self) -> impl Iterator<Item = String> {
-        self.created.iter().map(|key| {
-            let (stream, topic, partition) = (key >> 32, (key >> 20) & 0xfff, key & 0xf_ffff);
-            format!("streams/{stream}/topics/{topic}/partitions/{partition}")
-        })
+        self.created.iter().copied().map(directory)
     }
+
+    /// False if the partition with this key gets its directory on first use.
+    pub(super) fn has_created(&self, key: u64) -> bool {
+        self.created.binary_search(&key).is_ok()
+    }
+}
+
+/// The directory of the partition with this key, relative to the data directory.
+pub(crate) fn directory(key: u64) -> String {
+    let (stream, topic, partition) = (key >> 32, (key >> 20) & 0xfff, key & 0xf_ffff);
+    format!("streams/{stream}/topics/{topic}/partitions/{partition}")
 }
 
 /// The catalog at `path`, or what is wrong with it. The copy of one

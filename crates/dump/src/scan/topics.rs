@@ -59,6 +59,12 @@ impl Topics {
         self.names.iter().map(|(key, names)| (*key, names.as_ref()))
     }
 
+    /// The key and names of each partition that need not have a directory yet.
+    pub(crate) fn uncreated(&self) -> impl Iterator<Item = (u64, Option<Arc<Names>>)> {
+        let rows = self.incarnations.iter().filter(|(key, _)| !self.catalog.has_created(*key));
+        rows.map(|(key, _)| (*key, self.names.get(&((key >> 20) as u32)).cloned()))
+    }
+
     /// The names of the partition in `dir`. Ids are reused, so a directory of another incarnation
     /// than the catalog's has none.
     pub(crate) fn of(&self, dir: &Path) -> Option<Arc<Names>> {

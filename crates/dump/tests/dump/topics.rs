@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use corelog::consumers::ConsumerKey;
-use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId};
+use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, TopicConfig};
 use corelog_format::ConsumerKind;
 use corelog_format::checksum::xxh32;
 use serde_json::json;
@@ -64,10 +64,42 @@ fn stored_offsets_are_printed_with_their_lag() {
         };
         assert_eq!(lags(""), [json!([null, 0]), json!(["a\nb", 3])]);
         assert_eq!(lags("--consumer app"), [json!(["app", 0])]);
-        assert_eq!(run(&scratch, "offsets").expect(0).out.lines().count(), 3);
+        assert_eq!(run(&scratch, "offsets").expect(0).out.lines().count(), 8);
         engine.close_blocking().unwrap();
         scratch.file("streams/0/topics/0/partitions/1/consumer_offsets", &[1; 8192]);
         run(&scratch, "offsets").expect(1);
+    }
+}
+
+#[test]
+fn a_group_lags_in_every_partition_of_its_topic() {
+    for has_journal in [false, true] {
+        let (scratch, engine) = written(has_journal);
+        let (client, catalog) = (engine.client(), engine.client().catalog());
+        (0..4).for_each(|_| append(&engine, 1, "x"));
+        // With a journal, this partition and this topic have no directory.
+        catalog.add_partitions(0, 0, 1).wait().unwrap();
+        catalog.create_topic("shop", "unused", TopicConfig::default()).wait().unwrap();
+        for (topic, group) in [("orders", "billing"), ("orders", "new"), ("unused", "idle")] {
+            catalog.create_group("shop", topic, group).wait().unwrap();
+        }
+        let first = PartitionId::new(0, 0, 0);
+        client.store_offset(first, ConsumerKey::group(0), 0, Ack::Durable).wait().unwrap();
+
+        let document = run(&scratch, "offsets --json").expect(0).json();
+        assert_fits(&document, "offsets");
+        assert_eq!(document["offsets"].as_array().unwrap().len(), 1);
+        let totals = document["totals"].as_array().unwrap().iter();
+        let totals = Vec::from_iter(totals.map(|it| json!([it["name"], it["lag"]])));
+        assert_eq!(json!(totals), json!([["billing", 5], ["new", 6], ["idle", 0]]));
+        let out = run(&scratch, "offsets --group billing").expect(0).out;
+        let words = Vec::from_iter(out.split_whitespace()).join(" ");
+        assert!(words.ends_with(r#"group 0 "billing" 0 0 1 0 1 - 5 5 2 - 0 0 total 5"#), "{out}");
+
+        run(&scratch, "offsets --group idle").expect(0);
+        run(&scratch, "offsets --group idle --topic orders").expect(2);
+        assert!(run(&scratch, "offsets --group biling").expect(2).err.contains("biling"));
+        assert!(run(&scratch, "offsets --consumer ap").expect(0).err.contains("no consumer"));
     }
 }
 

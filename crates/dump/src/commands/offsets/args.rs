@@ -10,7 +10,11 @@ use crate::commands::topic_args::TopicArgs;
 ///
 /// STORED is the last offset that was consumed, and NEXT the one that the next appended message
 /// gets. LAG counts the retained offsets between them, including those in a journal or a bucket. A
-/// running broker may have newer offsets in memory. A named consumer's id is a hash of its name.
+/// running broker may have newer offsets in memory.
+///
+/// A group is listed with every partition of its topic. Where it has stored nothing, all retained
+/// messages count as its lag. A consumer is listed only where it has stored an offset. Its name is
+/// stored as a hash, which is its id; pass --consumer NAME to find it.
 ///
 /// Example: corelog-dump offsets --topic orders --group billing /var/lib/corelog
 #[derive(Debug, Args)]

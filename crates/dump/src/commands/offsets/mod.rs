@@ -1,22 +1,19 @@
 //! `offsets`: the stored offsets of consumers and groups, with their lag.
 
 pub(crate) mod args;
+mod print;
 
-use std::borrow::Cow;
-use std::io::Write;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
 use corelog_format::checksum::xxh32;
 use corelog_format::{ConsumerKind, OffsetEntry};
-use serde::Serialize;
 
 use self::args::OffsetsArgs;
 use crate::commands::job::announced;
 use crate::failure::{Failure, Shown};
-use crate::output::json::{self, List};
 use crate::output::names::Names;
-use crate::output::style::Colour;
 use crate::scan::coverage::last_base;
 use crate::scan::cursor::Cursor;
 use crate::scan::records::{self, Stored};
@@ -26,104 +23,100 @@ use crate::scan::visit::Order;
 use crate::session::Session;
 use crate::source::discover::{Accept, Partition};
 
-const TITLE: &str = "      STORED         NEXT          LAG KIND             ID NAME                 PARTITION STREAM/TOPIC";
+/// Identifies a consumer or a group within its topic.
+type Key = (ConsumerKind, u32);
 
-#[derive(Serialize)]
-struct Row<'a> {
-    path: Cow<'a, str>,
-    #[serde(flatten)]
-    names: Option<&'a Names>,
-    partition_id: Option<u64>,
-    kind: &'static str,
-    id: u32,
-    name: Option<&'a str>,
-    stored_offset: u64,
-    first_offset: u64,
-    next_offset: u64,
-    lag: u64,
+/// A partition, with the offsets that the selected consumers and groups have stored in it.
+struct Log<'a> {
+    partition: &'a Partition,
+    retained: Range<u64>,
+    stored: BTreeMap<Key, u64>,
+}
+
+impl Log<'_> {
+    /// A group reads all partitions of its topic, so it lags even where it has stored nothing.
+    /// A consumer chooses its partitions, and has no lag in the others.
+    fn lag(&self, key: Key) -> Option<u64> {
+        let next = match self.stored.get(&key) {
+            Some(offset) => offset.saturating_add(1),
+            None => group_name(self.partition.names.as_deref(), key).and(Some(0))?,
+        };
+        Some(self.retained.end.saturating_sub(next.max(self.retained.start)))
+    }
 }
 
 pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failure> {
     let partitions = announced(session, args.topics.discover(&args.paths, Accept::InPlace))?;
-    let mut list = args.json.then(|| List::begin(&mut session.out, "offsets")).transpose()?;
-    let mut is_empty = true;
-    for partition in &partitions {
-        for row in rows(session, partition, args)? {
-            if let Some(list) = &mut list {
-                list.before_item(&mut session.out)?;
-                json::write(&mut session.out, &row)?;
-                continue;
+    let unused = args.topics.unused(&args.paths, &partitions);
+    let (mut logs, mut kinds) = (Vec::new(), BTreeSet::new());
+    for (number, partition) in partitions.iter().chain(&unused).enumerate() {
+        if !partition.whole {
+            let why = "offsets are not stored in segments; pass the partition's directory";
+            session.fail(Failure::not_ours(&partition.dir, why))?;
+        } else if let Some(entries) = stored(session, &partition.dir)? {
+            let stored = entries.into_iter().map(|it| ((it.kind, it.id), it.offset));
+            let stored = stored.filter(|(key, _)| args.selects(partition, *key)).collect();
+            let mut log = Log { partition, retained: 0..0, stored };
+            if args.keys(&log).next().is_some() {
+                kinds.extend(args.keys(&log).map(|(kind, _)| kind));
+                if number < partitions.len() {
+                    log.retained = retained(session, partition)?;
+                }
+                logs.push(log);
             }
-            if std::mem::take(&mut is_empty) {
-                writeln!(session.out, "{}", session.style.paint(Colour::Title, TITLE))?;
-            }
-            let Row { stored_offset: stored, next_offset: next, lag, kind, id, .. } = row;
-            writeln!(
-                session.out,
-                "{stored:>12} {next:>12} {lag:>12} {kind:<8} {id:>10} {:<20} {:>9} {}",
-                row.name.map_or("-".to_owned(), |name| format!("{name:?}")),
-                row.partition_id.map_or("-".to_owned(), |id| id.to_string()),
-                row.names.map_or(Shown(&partition.dir).to_string(), Names::to_string),
-            )?;
         }
     }
-    match list {
-        Some(list) => Ok(list.end(&mut session.out)?),
-        None if is_empty && session.is_clean() => session.say("no stored offsets found"),
-        None => Ok(()),
+    match args.json {
+        true => print::json(&mut session.out, args, &logs)?,
+        false => print::table(&mut session.out, session.style, args, &logs)?,
+    }
+    match (&args.group, &args.consumer) {
+        _ if session.has_failed() => Ok(()),
+        (Some(group), _) if !kinds.contains(&ConsumerKind::ConsumerGroup) => {
+            let why = format!("no group has the name or id {group:?}; omit --group to list them");
+            session.fail(Failure::not_ours(&args.paths[0], why))
+        }
+        // Consumers are not registered, so a misspelled one cannot be told from a new one.
+        (_, Some(consumer)) if !kinds.contains(&ConsumerKind::Consumer) => session
+            .say(format_args!("no consumer with the name or id {consumer:?} has stored an offset")),
+        _ if logs.is_empty() && !args.json && session.is_clean() => {
+            session.say("no groups or stored offsets found")
+        }
+        _ => Ok(()),
     }
 }
 
-fn rows<'a>(
-    session: &mut Session,
-    partition: &'a Partition,
-    args: &'a OffsetsArgs,
-) -> Result<Vec<Row<'a>>, Failure> {
-    let (mut rows, mut log) = (Vec::new(), 0..0);
-    if !partition.whole {
-        let why = "offsets are not stored in segments; pass the partition's directory";
-        session.fail(Failure::not_ours(&partition.dir, why))?;
-        return Ok(rows);
+impl OffsetsArgs {
+    /// Only the hash of a consumer's name is stored, so its name is known only from `--consumer`.
+    fn name<'a>(&'a self, partition: &'a Partition, key: Key) -> Option<&'a str> {
+        let is_its = |name: &&str| key == (ConsumerKind::Consumer, xxh32(name.as_bytes()));
+        self.consumer.as_deref().filter(is_its).or(group_name(partition.names.as_deref(), key))
     }
-    let names = partition.names.as_deref();
-    for OffsetEntry { kind, id, offset } in stored(session, &partition.dir)? {
-        let (kind, filter, name) = match kind {
-            ConsumerKind::Consumer => {
-                let name = args.consumer.as_ref().filter(|name| xxh32(name.as_bytes()) == id);
-                ("consumer", &args.consumer, name)
+
+    fn selects(&self, partition: &Partition, key: Key) -> bool {
+        match if key.0 == ConsumerKind::Consumer { &self.consumer } else { &self.group } {
+            Some(wanted) => {
+                self.name(partition, key) == Some(wanted) || wanted.parse() == Ok(key.1)
             }
-            ConsumerKind::ConsumerGroup => {
-                ("group", &args.group, names.and_then(|it| it.groups.get(&id)))
-            }
-        };
-        let is_selected = match filter {
-            Some(wanted) => name == Some(wanted) || wanted.parse() == Ok(id),
-            None => args.consumer.is_none() && args.group.is_none(),
-        };
-        if !is_selected {
-            continue;
+            None => self.consumer.is_none() && self.group.is_none(),
         }
-        if rows.is_empty() {
-            log = retained(session, partition)?;
-        }
-        rows.push(Row {
-            path: partition.dir.to_string_lossy(),
-            names,
-            partition_id: partition.id,
-            kind,
-            id,
-            name: name.map(String::as_str),
-            stored_offset: offset,
-            first_offset: log.start,
-            next_offset: log.end,
-            lag: log.end.saturating_sub(offset.saturating_add(1).max(log.start)),
-        });
     }
-    Ok(rows)
+
+    /// The selected consumers and groups that have a lag in `log`. A key may occur twice.
+    fn keys(&self, log: &Log<'_>) -> impl Iterator<Item = Key> {
+        let groups = log.partition.names.iter().flat_map(|names| names.groups.keys());
+        let groups = groups.map(|id| (ConsumerKind::ConsumerGroup, *id));
+        groups.filter(|key| self.selects(log.partition, *key)).chain(log.stored.keys().copied())
+    }
 }
 
-/// The entries of the offset table in `dir`, or without one those of Iggy's files.
-fn stored(session: &mut Session, dir: &Path) -> Result<Vec<OffsetEntry>, Failure> {
+fn group_name(names: Option<&Names>, (kind, id): Key) -> Option<&str> {
+    names?.groups.get(&id).filter(|_| kind == ConsumerKind::ConsumerGroup).map(String::as_str)
+}
+
+/// The entries of the offset table in `dir`, or without one those of Iggy's files. `None` if the
+/// table cannot be read, so that no lag is known.
+fn stored(session: &mut Session, dir: &Path) -> Result<Option<Vec<OffsetEntry>>, Failure> {
     let table = records::offset_table(dir);
     let incarnation = local_manifest(dir).map(|it| it.local.incarnation);
     let mut troubles = table.troubles();
@@ -142,7 +135,7 @@ fn stored(session: &mut Session, dir: &Path) -> Result<Vec<OffsetEntry>, Failure
         }
         Stored::Unreadable(why) => {
             session.fail(Failure::not_ours(&dir.join("consumer_offsets"), why))?;
-            return Ok(Vec::new());
+            return Ok(None);
         }
     };
     for why in troubles {
@@ -150,7 +143,7 @@ fn stored(session: &mut Session, dir: &Path) -> Result<Vec<OffsetEntry>, Failure
         let (dir, why) = (Shown(dir), Shown(Path::new(&why)));
         session.say(format_args!("{dir}: stored offsets may be missing or outdated: {why}"))?;
     }
-    Ok(entries)
+    Ok(Some(entries))
 }
 
 /// The offsets from the start of the log to its end.

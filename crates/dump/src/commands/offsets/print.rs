@@ -1,0 +1,144 @@
+//! The table and the JSON document of `offsets`.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use corelog_format::ConsumerKind;
+use serde::Serialize;
+
+use super::args::OffsetsArgs;
+use super::{Key, Log};
+use crate::failure::Shown;
+use crate::output::fold::Folded;
+use crate::output::json::{self, List, Out};
+use crate::output::names::Names;
+use crate::output::style::{Colour, Style};
+use crate::source::discover::Partition;
+
+/// A consumer or group, and the directory of the partition or topic that it reads.
+#[derive(Serialize)]
+struct Reader<'a> {
+    path: Cow<'a, str>,
+    #[serde(flatten)]
+    names: Option<&'a Names>,
+    kind: &'static str,
+    id: u32,
+    name: Option<&'a str>,
+}
+
+impl<'a> Reader<'a> {
+    fn new(args: &'a OffsetsArgs, dir: &'a Path, partition: &'a Partition, key: Key) -> Self {
+        Reader {
+            path: dir.to_string_lossy(),
+            names: partition.names.as_deref(),
+            kind: if key.0 == ConsumerKind::Consumer { "consumer" } else { "group" },
+            id: key.1,
+            name: args.name(partition, key),
+        }
+    }
+}
+
+/// Where a reader is in one partition.
+#[derive(Serialize)]
+struct Position {
+    partition_id: Option<u64>,
+    stored_offset: Option<u64>,
+    first_offset: u64,
+    next_offset: u64,
+    lag: u64,
+}
+
+impl Position {
+    fn new(log: &Log<'_>, key: Key) -> Option<Position> {
+        Some(Position {
+            partition_id: log.partition.id,
+            stored_offset: log.stored.get(&key).copied(),
+            first_offset: log.retained.start,
+            next_offset: log.retained.end,
+            lag: log.lag(key)?,
+        })
+    }
+}
+
+#[derive(Serialize)]
+struct StoredOffset<'a> {
+    #[serde(flatten)]
+    reader: Reader<'a>,
+    #[serde(flatten)]
+    position: Option<Position>,
+}
+
+#[derive(Serialize)]
+struct Total<'a> {
+    #[serde(flatten)]
+    reader: Reader<'a>,
+    lag: u64,
+    partitions: Vec<Position>,
+}
+
+/// The lag of each reader in each topic. A directory that is in no topic stands for itself.
+fn totals<'a>(args: &'a OffsetsArgs, logs: &'a [Log<'a>]) -> impl Iterator<Item = Total<'a>> {
+    let mut topics = BTreeMap::<&Path, BTreeMap<Option<u64>, &Log<'_>>>::new();
+    for log in logs {
+        let Partition { dir, id, .. } = log.partition;
+        let topic = id.and(dir.ancestors().nth(2).or(dir.parent())).unwrap_or(dir);
+        let topic = if topic == Path::new("") { Path::new(".") } else { topic };
+        topics.entry(topic).or_default().insert(*id, log);
+    }
+    topics.into_iter().flat_map(move |(dir, logs)| {
+        let mut keys = BTreeSet::new();
+        keys.extend(logs.values().flat_map(|log| args.keys(log)));
+        keys.into_iter().filter_map(move |key| {
+            let first = logs.values().find(|log| log.lag(key).is_some())?.partition;
+            let partitions = Vec::from_iter(logs.values().filter_map(|it| Position::new(it, key)));
+            let lag = partitions.iter().map(|it| it.lag).fold(0, u64::saturating_add);
+            Some(Total { reader: Reader::new(args, dir, first, key), lag, partitions })
+        })
+    })
+}
+
+pub(super) fn json(out: Out<'_>, args: &OffsetsArgs, logs: &[Log<'_>]) -> io::Result<()> {
+    let mut list = List::begin(out, "offsets")?;
+    for log in logs {
+        for &key in log.stored.keys() {
+            let reader = Reader::new(args, &log.partition.dir, log.partition, key);
+            list.before_item(out)?;
+            json::write(out, &StoredOffset { reader, position: Position::new(log, key) })?;
+        }
+    }
+    list.begin_next(out, "totals")?;
+    for total in totals(args, logs) {
+        list.before_item(out)?;
+        json::write(out, &total)?;
+    }
+    list.end(out)
+}
+
+pub(super) fn table(
+    out: Out<'_>,
+    style: Style,
+    args: &OffsetsArgs,
+    logs: &[Log<'_>],
+) -> io::Result<()> {
+    let row = |cells: [&str; 4]| cells.map(|cell| format!("{cell:>12}")).join(" ");
+    if !logs.is_empty() {
+        let title = row(["PARTITION", "STORED", "NEXT", "LAG"]);
+        writeln!(out, "{}", style.paint(Colour::Title, title))?;
+    }
+    for Total { reader, lag, partitions } in totals(args, logs) {
+        let topic = reader.names.map(|names| format!("{names}, ")).unwrap_or_default();
+        let name = reader.name.map(|name| format!(" {name:?}")).unwrap_or_default();
+        let who = format!("{topic}{} {}{name}", reader.kind, reader.id);
+        let heading = Folded(Shown(Path::new(&*reader.path)).to_string(), who);
+        writeln!(out, "{}", style.paint(Colour::Name, heading))?;
+        for it in partitions {
+            let cells = [it.partition_id, it.stored_offset, Some(it.next_offset), Some(it.lag)];
+            let cells = cells.map(|cell| cell.map_or("-".to_owned(), |it| it.to_string()));
+            writeln!(out, "{}", row(cells.each_ref().map(String::as_str)))?;
+        }
+        writeln!(out, "{}", row(["total", "", "", &lag.to_string()]))?;
+    }
+    Ok(())
+}
