@@ -30,6 +30,9 @@ pub(crate) struct Args {
     /// Bypass the page cache with O_DIRECT. Files held by an engine are always read this way.
     #[arg(long, global = true)]
     pub(crate) direct: bool,
+    /// Print all columns, however wide: in ls, and in batches and messages on a terminal.
+    #[arg(long, global = true)]
+    pub(crate) wide: bool,
     /// When to use colour: auto (if standard output is a terminal and NO_COLOR is unset), always or
     /// never.
     #[arg(

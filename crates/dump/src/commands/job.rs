@@ -95,8 +95,8 @@ impl Job {
         };
         let warnings = select.map(|select| select.warnings(now_us())).unwrap_or_default();
         let task = match args.command {
-            Command::Ls(LsArgs { paths, topics, json, wide }) => {
-                Task::Ls { found: topics.discover(&paths, Accept::Streams), json, wide }
+            Command::Ls(LsArgs { paths, topics, json }) => {
+                Task::Ls { found: topics.discover(&paths, Accept::Streams), json, wide: args.wide }
             }
             Command::Show(show) => Task::Show {
                 found: show.topics.discover(&show.paths, Accept::Streams),
@@ -106,7 +106,7 @@ impl Job {
                         in_list: show.json,
                         ..show.rows.shape()
                     },
-                    selection: show.select.resolve(now_us()),
+                    selection: Selection { last: show.tail, ..show.select.resolve(now_us()) },
                     order: if show.reverse { Order::Backwards } else { Order::Forwards },
                     skip: show.skip,
                     limit: show.limit.unwrap_or(u64::MAX),
@@ -140,7 +140,7 @@ impl Job {
         };
         let progress = !matches!(task, Task::Show { .. } | Task::Follow { .. });
         let access = Access { map: !args.no_mmap, direct: args.direct, ours: false, progress };
-        Job { access, style: Style::decide(args.color), warnings, task }
+        Job { access, style: Style::decide(args.color, args.wide), warnings, task }
     }
 
     /// Does it.
@@ -211,7 +211,7 @@ fn hex_task(hex: HexArgs) -> Task {
 fn follow_task(follow: FollowArgs) -> Task {
     let rows = Rows {
         shape: Shape { ndjson: follow.json || follow.rows.ndjson, ..follow.rows.shape() },
-        selection: follow.select.resolve(now_us()),
+        selection: Selection { last: follow.tail, ..follow.select.resolve(now_us()) },
         order: Order::Forwards,
         skip: 0,
         limit: follow.limit.unwrap_or(u64::MAX),
@@ -221,13 +221,14 @@ fn follow_task(follow: FollowArgs) -> Task {
 }
 
 fn extract_task(extract: ExtractArgs) -> Task {
-    let ExtractArgs { paths, topics, select, format, output, payload, pipe, framing } = extract;
+    let ExtractArgs { paths, topics, select, tail, format, output, payload, pipe, framing } =
+        extract;
     let output = output.filter(|path| !is_stdout(path));
     let target = match pipe {
         Some(command) => extract::Target::Pipe { command, framing },
         None => extract::Target::Copy { format, payload, output },
     };
-    let selection = select.resolve(now_us());
+    let selection = Selection { last: tail, ..select.resolve(now_us()) };
     Task::Extract { found: topics.discover(&paths, Accept::Streams), selection, target }
 }
 

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
+use clap::Args;
 use clap::error::ErrorKind;
-use clap::{Arg, ArgMatches, Args, Command, FromArgMatches, value_parser};
 use regex::bytes::{Regex, RegexBuilder};
 
 use crate::scan::moments::{self, Moments};
@@ -36,37 +36,6 @@ pub(crate) struct SelectArgs {
     /// Ignore case in --grep and --not-grep.
     #[arg(short, long)]
     ignore_case: bool,
-    #[command(flatten)]
-    tail: TailValue,
-}
-
-/// Declares `--tail`. Only commands that output messages have it, each with its own help and conflicts.
-pub(crate) fn tail_flag(help: &'static str) -> Arg {
-    Arg::new("tail").long("tail").value_name("N").value_parser(value_parser!(u64)).help(help)
-}
-
-/// The value of [`tail_flag`], if the command declares it.
-#[derive(Debug)]
-struct TailValue(Option<u64>);
-
-impl FromArgMatches for TailValue {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        Ok(TailValue(matches.try_get_one("tail").ok().flatten().copied()))
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|value| *self = value)
-    }
-}
-
-impl Args for TailValue {
-    fn augment_args(command: Command) -> Command {
-        command
-    }
-
-    fn augment_args_for_update(command: Command) -> Command {
-        command
-    }
 }
 
 /// The two ids that `text` may stand for. Clients store a UUID either as a little-endian number or byte
@@ -116,7 +85,7 @@ impl SelectArgs {
             keys: self.key,
             grep: self.grep.map(with_case),
             not_grep: self.not_grep.map(with_case),
-            last: self.tail.0,
+            last: None,
             ends: Default::default(),
         }
     }

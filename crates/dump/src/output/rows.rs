@@ -143,7 +143,7 @@ pub(crate) fn batch(
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,
-        "@{at} {} {}..{} {} {} {} {} {} {} {} {} {} {} {} {}",
+        "@{at} {} {}..{} {} {} {} {} {} {} {} {}",
         name("offsets"),
         header.base_offset,
         header.base_offset.saturating_add(u64::from(header.message_count)),
@@ -155,11 +155,12 @@ pub(crate) fn batch(
         style.paint(Colour::Size, header.batch_length),
         name("partition"),
         header.partition_id,
-        name("origin"),
-        Utc(header.origin_timestamp),
-        name("sum"),
-        style.paint(Colour::Sum, format_args!("{:#018x}", header.batch_checksum)),
     )?;
+    if !style.is_brief {
+        let sum = format_args!("{:#018x}", header.batch_checksum);
+        let (origin, sum) = (Utc(header.origin_timestamp), style.paint(Colour::Sum, sum));
+        write!(out, " {} {origin} {} {sum}", name("origin"), name("sum"))?;
+    }
     shape.topic(out, style)?;
     out.write_all(b"\n")
 }
@@ -190,16 +191,16 @@ pub(crate) fn message(
     let name = |name| style.paint(Colour::Name, name);
     write!(
         out,
-        "{} {} {} {} {} {} {} {}",
+        "{} {} {} {}",
         name("offset"),
         render::offset(header, frame),
         name("time"),
         style.paint(Colour::Stamped, Utc(header.base_timestamp)),
-        name("origin"),
-        Utc(render::origin(header, frame)),
-        name("id"),
-        frame.id(),
     )?;
+    if !style.is_brief {
+        let origin = Utc(render::origin(header, frame));
+        write!(out, " {} {origin} {} {}", name("origin"), name("id"), frame.id())?;
+    }
     shape.topic(out, style)?;
     if shape.partition {
         write!(out, " {} {}", name("partition"), header.partition_id)?;

@@ -1,4 +1,4 @@
-//! Colours for people, and none for anybody else.
+//! How text is adapted to a terminal: colours, and shorter lines.
 
 use std::ffi::OsString;
 use std::fmt::{self, Display};
@@ -18,10 +18,12 @@ pub(crate) enum When {
     Never,
 }
 
-/// Whether to colour, decided once.
+/// Whether to use colours and short lines, decided once.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Style {
     on: bool,
+    /// Batches and messages omit their origin time, checksum and id. A script always gets them.
+    pub(crate) is_brief: bool,
 }
 
 /// What a colour says. Terminals map these sixteen to what their users can read.
@@ -46,9 +48,11 @@ pub(crate) enum Colour {
 }
 
 impl Style {
-    /// What `when` means here.
-    pub(crate) fn decide(when: When) -> Style {
-        Style::of(when, std::io::stdout().is_terminal(), |name| std::env::var_os(name))
+    /// The style for standard output, given `--color` and `--wide`.
+    pub(crate) fn decide(when: When, is_wide: bool) -> Style {
+        let is_terminal = std::io::stdout().is_terminal();
+        let colours = Style::of(when, is_terminal, |name| std::env::var_os(name));
+        Style { is_brief: is_terminal && !is_wide, ..colours }
     }
 
     fn of(when: When, is_terminal: bool, env: impl Fn(&str) -> Option<OsString>) -> Style {
@@ -61,7 +65,7 @@ impl Style {
                 is_terminal && !unwanted && !is_dumb
             }
         };
-        Style { on }
+        Style { on, is_brief: false }
     }
 
     /// `what` in a colour.
@@ -120,7 +124,7 @@ mod tests {
 
     #[test]
     fn painted_text_keeps_its_width() {
-        let (plain, on) = (Style { on: false }, Style { on: true });
+        let (plain, on) = (Style::default(), Style { on: true, is_brief: false });
         assert_eq!(format!("{:>4}|", plain.paint(Colour::Bad, 7)), "   7|");
         assert_eq!(format!("{:>4}|", on.paint(Colour::Bad, 7)), "\x1b[1;31m   7\x1b[0m|");
     }

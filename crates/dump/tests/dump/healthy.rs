@@ -47,8 +47,7 @@ fn run(scratch: &Scratch, words: &str) -> Ran {
 /// Runs the commands on `dir`, and checks their exit codes, wording and width.
 fn assert_calm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
     let mut faults = Vec::new();
-    // `follow` needs at least one partition.
-    for command in commands.iter().filter(|it| state != "new" || !it.starts_with("follow")) {
+    for command in commands {
         let Ran { code, mut out, err } = run(scratch, &format!("{command} {dir}"));
         if command.starts_with("extract") {
             out.clear();

@@ -1,7 +1,7 @@
-//! Standard error as a terminal: the progress over a long file, which is for people and nobody else.
+//! What only a terminal gets: the progress over a long file, and short lines.
 
 use std::fs::File;
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -31,15 +31,47 @@ fn long_log(scratch: &Scratch) -> PathBuf {
     path
 }
 
-#[test]
-fn progress_is_shown_on_a_terminal_and_taken_away_again() {
-    let scratch = Scratch::new();
-    let path = long_log(&scratch);
+fn open_terminal() -> (File, File) {
     let master = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).expect("a terminal");
     grantpt(&master).and_then(|()| unlockpt(&master)).expect("unlocked");
     let name = ptsname(&master, Vec::new()).expect("a name");
     let name = name.to_str().expect("UTF-8");
-    let terminal = File::options().read(true).write(true).open(name).expect("opened");
+    (master.into(), File::options().read(true).write(true).open(name).expect("opened"))
+}
+
+fn read_terminal(mut master: File) -> String {
+    let mut shown = Vec::new();
+    // Once nobody has the terminal open, a read fails with EIO.
+    if let Err(error) = master.read_to_end(&mut shown) {
+        assert_eq!(error.raw_os_error(), Some(5));
+    }
+    String::from_utf8(shown).expect("UTF-8")
+}
+
+#[test]
+fn batches_and_messages_fit_a_terminal_and_scripts_get_every_field() {
+    let (scratch, _engine) = crate::names::written(true);
+    let on_terminal = |words: &str| {
+        let (master, terminal) = open_terminal();
+        let words = words.split(' ').chain(["--color", "never"]);
+        let mut child = binary().args(words).arg(scratch.path()).stdout(terminal).spawn().unwrap();
+        let shown = read_terminal(master);
+        assert!(child.wait().unwrap().success());
+        shown.replace('\r', "")
+    };
+    for command in ["show", "show --payload text", "follow --tail 8 --limit 8"] {
+        let (brief, piped) = (on_terminal(command), crate::names::run(&scratch, command).out);
+        assert_eq!(brief.lines().filter(|line| line.len() <= 120).count(), 8, "{brief}");
+        assert_eq!(piped.matches(" origin ").count(), 8);
+        assert_eq!(on_terminal(&format!("{command} --wide")), piped);
+    }
+}
+
+#[test]
+fn progress_is_shown_on_a_terminal_and_taken_away_again() {
+    let scratch = Scratch::new();
+    let path = long_log(&scratch);
+    let (master, terminal) = open_terminal();
     let mut child = binary()
         .args(["verify", "--json"])
         .arg(&path)
@@ -47,19 +79,10 @@ fn progress_is_shown_on_a_terminal_and_taken_away_again() {
         .stderr(terminal)
         .spawn()
         .expect("it starts");
-    let mut shown = Vec::new();
-    let mut master = File::from(master);
-    // A terminal that nobody has open any more answers EIO.
-    match master.read_to_end(&mut shown) {
-        Err(error) if error.raw_os_error() != Some(5) || error.kind() == ErrorKind::NotFound => {
-            panic!("{error}")
-        }
-        _ => {}
-    }
+    let shown = read_terminal(master);
     let mut out = String::new();
     child.stdout.take().expect("a pipe").read_to_string(&mut out).expect("UTF-8");
     assert!(child.wait().expect("it ends").success());
-    let shown = String::from_utf8(shown).expect("UTF-8");
     let clear = "\r\u{1b}[K";
     assert!(shown.starts_with(clear) && shown.ends_with(clear), "{shown:?}");
     assert!(shown.contains(" % of ") && shown.contains("/s"), "{shown:?}");

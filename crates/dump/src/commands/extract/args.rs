@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use crate::commands::select_args::{SelectArgs, tail_flag};
+use crate::commands::select_args::SelectArgs;
 use crate::commands::topic_args::TopicArgs;
 use crate::output::rows::Payload;
 
@@ -17,7 +17,6 @@ use crate::output::rows::Payload;
 ///
 /// Example: corelog-dump extract --offset 1200..1300 --pipe 'jq .price' streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
-#[command(arg = tail_flag("Export the last N selected messages of all partitions, oldest first"))]
 pub(crate) struct ExtractArgs {
     /// Segment files (plain or gzip), directories that contain them, or - for standard input.
     #[arg(required = true, value_name = "FILE")]
@@ -26,6 +25,9 @@ pub(crate) struct ExtractArgs {
     pub(crate) topics: TopicArgs,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
+    /// Export the last N selected messages of all partitions, oldest first.
+    #[arg(long, value_name = "N")]
+    pub(crate) tail: Option<u64>,
     /// Output format: raw (batches) or ndjson (messages).
     #[arg(long, value_enum, default_value = "raw", hide_possible_values = true)]
     pub(crate) format: Format,

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::commands::follow::From;
-use crate::commands::select_args::{SelectArgs, tail_flag};
+use crate::commands::select_args::SelectArgs;
 use crate::commands::show::args::RowArgs;
 use crate::commands::topic_args::TopicArgs;
 
@@ -18,7 +18,6 @@ use crate::commands::topic_args::TopicArgs;
 ///
 /// Example: corelog-dump follow --messages --payload text --from 1200 streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
-#[command(arg = tail_flag("Begin with the last N selected messages of all partitions. Implies --messages").conflicts_with("from"))]
 pub(crate) struct FollowArgs {
     /// A partition, topic, stream or data directory.
     #[arg(required = true, value_name = "PATH")]
@@ -30,6 +29,9 @@ pub(crate) struct FollowArgs {
     pub(crate) topics: TopicArgs,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
+    /// Begin with the last N selected messages of all partitions. Implies --messages.
+    #[arg(long, value_name = "N", conflicts_with = "from")]
+    pub(crate) tail: Option<u64>,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
     /// The same as --ndjson, because the output has no end.

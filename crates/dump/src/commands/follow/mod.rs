@@ -77,8 +77,8 @@ pub(crate) fn run(
     if session.has_failed() {
         return Ok(());
     }
-    // A topic's directories may be created on first use.
-    if partitions.is_empty() && !topics.selects_topics() {
+    // A new data directory or topic may have no partition directories yet.
+    if partitions.is_empty() && !topics.selects_topics() && !topics.selects_all() {
         return Err(Failure::not_ours(dir, "no partition to follow"));
     }
     rows.shape.partition = partitions.len() > 1;

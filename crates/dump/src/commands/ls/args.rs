@@ -24,7 +24,4 @@ pub(crate) struct LsArgs {
     /// Print one JSON document instead of a table.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Print the topic and file in every row, with microseconds and the number of trailing zeros.
-    #[arg(long, conflicts_with = "json")]
-    pub(crate) wide: bool,
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use crate::commands::select_args::{SelectArgs, tail_flag};
+use crate::commands::select_args::SelectArgs;
 use crate::commands::topic_args::TopicArgs;
 use crate::output::rows::{Payload, Shape};
 
@@ -20,7 +20,6 @@ use crate::output::rows::{Payload, Shape};
 ///
 /// Example: corelog-dump show --messages --offset 1200..1300 --payload text streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]
-#[command(arg = tail_flag("Print the last N selected messages of all partitions, oldest first. Implies --messages").conflicts_with("reverse"))]
 pub(crate) struct ShowArgs {
     /// Segment files (plain or gzip), directories that contain them, or - for standard input.
     #[arg(required = true, value_name = "FILE")]
@@ -29,6 +28,9 @@ pub(crate) struct ShowArgs {
     pub(crate) topics: TopicArgs,
     #[command(flatten)]
     pub(crate) select: SelectArgs,
+    /// Print the last N selected messages of all partitions, oldest first. Implies --messages.
+    #[arg(long, value_name = "N", conflicts_with = "reverse")]
+    pub(crate) tail: Option<u64>,
     #[command(flatten)]
     pub(crate) rows: RowArgs,
     /// Print one JSON document instead of text.
