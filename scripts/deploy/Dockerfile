@@ -2,6 +2,8 @@
 FROM docker.io/library/rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
+# The commit for --version: --build-arg CORELOG_COMMIT=$(git rev-parse --short=12 HEAD)
+ARG CORELOG_COMMIT
 RUN cargo build --release --locked -p corelog-broker -p corelog-dump
 
 FROM docker.io/library/debian:bookworm-slim

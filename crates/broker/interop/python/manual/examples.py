@@ -1,5 +1,6 @@
 """The first examples of the README and the broker page."""
 
+import re
 import sys
 from importlib.metadata import version
 from pathlib import Path
@@ -12,9 +13,13 @@ def readme() -> None:
     installation = README.blocks["Run the broker"][0].text
     assert f"apache-iggy=={version('apache-iggy')}" in installation.split()
     Path(".venv").symlink_to(sys.prefix)
-    output = Shell().run(README.block("Run the broker", 2))
-    lines = [line for line in output.splitlines() if not line.startswith("listening on")]
-    assert lines[-2:] == ["hello", "world"]
+    example = README.block("Run the broker", 2)
+    assert Shell().run(example).splitlines()[1:] == ["hello", "world"]
+    time = re.compile(r"\d{4}-\d\d-\d\dT[\d:]+Z")
+    for shown in README.block("Run the broker", 3).split("$ ")[1:]:
+        command, output = shown.split("\n", 1)
+        assert time.sub("", Shell().run(command)) == time.sub("", output), command
+    assert Shell().run(example).splitlines()[1:] == ["hello", "world"]
 
 
 def command_line() -> None:
