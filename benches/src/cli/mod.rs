@@ -18,7 +18,7 @@ use crate::args::{
     VerifyArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
-use crate::cli::outputs::{Outputs, notify, print, print_error};
+use crate::cli::outputs::{Outputs, notify, notify_unwrapped, print};
 use crate::crash;
 use crate::interrupt::{Interrupt, Slow};
 use crate::live::Live;
@@ -66,7 +66,7 @@ pub fn main() -> ExitCode {
     match done {
         Ok(code) => code,
         Err(error) => {
-            print_error(&error);
+            notify_unwrapped(&error);
             ExitCode::from(exit_code(error.as_ref()))
         }
     }
@@ -182,7 +182,7 @@ fn report_unmeasured(outcome: &run::Outcome) {
 /// Takes the working directory, reports the files of earlier runs, and warns if it is not on a disk.
 fn take_place(args: &PlaceArgs) -> Result<Place, PlaceError> {
     let place = Place::take(args.dir.as_deref(), args.keep)?;
-    place.leftovers().iter().filter(|_| !args.quiet).for_each(notify);
+    place.leftovers().iter().filter(|_| !args.quiet).for_each(notify_unwrapped);
     warn(args, Mount::of(place.path()).and_then(|mount| mount.memory_warning()).as_deref());
     Ok(place)
 }
@@ -318,6 +318,6 @@ fn with_evidence<T>(ran: Result<T, RunError>, place: &mut Place) -> Result<T, Ru
 
 fn tell_kept(place: &Place) {
     if place.keeps() {
-        notify(format_args!("files kept in {}", place.path().display()));
+        notify_unwrapped(format_args!("files kept in {}", place.path().display()));
     }
 }

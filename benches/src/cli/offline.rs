@@ -8,7 +8,9 @@ use std::process::ExitCode;
 use serde_json::Value;
 
 use crate::args::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
-use crate::cli::outputs::{check_schema, notify, parse_json, print, print_json, read_json, write};
+use crate::cli::outputs::{
+    check_schema, notify, notify_unwrapped, parse_json, print, print_json, read_json, write,
+};
 use crate::compare::{self, Side};
 use crate::doctor;
 use crate::interrupt::Interrupt;
@@ -107,7 +109,7 @@ pub(crate) fn doctor(args: &DoctorArgs) -> Result<ExitCode, Box<dyn Error>> {
     }
     let interrupt = Interrupt::on_signals()?;
     let place = Place::create_in(&args.dir, false)?;
-    place.leftovers().iter().for_each(notify);
+    place.leftovers().iter().for_each(notify_unwrapped);
     let diagnosis = doctor::examine(&args.dir, &place, &interrupt);
     interrupt.check().map_err(RunError::from)?;
     match args.json {

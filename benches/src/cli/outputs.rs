@@ -125,8 +125,8 @@ pub(crate) fn notify(message: impl Display) {
     let _ = io::stderr().write_all(wrap(&format!("corelog-bench: {message}")).as_bytes());
 }
 
-/// Like `notify`, but on one line, so that scripts and log searches get the whole error.
-pub(crate) fn print_error(message: impl Display) {
+/// Like `notify`, but on one line, so that scripts and log searches get a whole error or path.
+pub(crate) fn notify_unwrapped(message: impl Display) {
     let _ = writeln!(io::stderr(), "corelog-bench: {message}");
 }
 

@@ -51,7 +51,7 @@ impl Place {
                 let is_empty =
                     entries.all(|entry| entry.is_ok_and(|entry| is_of_file_system(&entry)));
                 if !is_empty && read_marker(&path).is_none() {
-                    return Err(PlaceError::new(&path, Why::NotOurs));
+                    return Err(PlaceError::new(&path, Why::NotOurs { leftovers }));
                 }
                 false
             }
@@ -282,7 +282,7 @@ pub struct PlaceError {
 
 #[derive(Debug)]
 enum Why {
-    NotOurs,
+    NotOurs { leftovers: Vec<String> },
     NotKept,
     InUse,
     Make(io::Error),
@@ -302,11 +302,14 @@ impl fmt::Display for PlaceError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let path = self.path.display();
         match &self.why {
-            Why::NotOurs => write!(
-                f,
-                "{path} is not empty and not a corelog-bench directory (no {MARKER} file); use \
-                 an empty or new directory"
-            ),
+            Why::NotOurs { leftovers } => {
+                write!(
+                    f,
+                    "{path} is not empty and not a corelog-bench directory (no {MARKER} file); use \
+                     an empty or new directory"
+                )?;
+                leftovers.iter().try_for_each(|notice| write!(f, " ({notice})"))
+            }
             Why::NotKept => write!(
                 f,
                 "{path} is not a corelog-bench directory (no {MARKER} file); pass the --dir of a \
@@ -338,7 +341,7 @@ impl std::error::Error for PlaceError {
             Why::Make(source) | Why::Look(source) | Why::Clean(source) | Why::Settle(source) => {
                 Some(source)
             }
-            Why::NotOurs | Why::NotKept | Why::InUse | Why::NoSpace { .. } => None,
+            Why::NotOurs { .. } | Why::NotKept | Why::InUse | Why::NoSpace { .. } => None,
         }
     }
 }
@@ -408,7 +411,7 @@ pub(crate) mod tests {
 
         // A file with the marker's name and other words in it is no marker.
         fs::write(path.join(MARKER), "mine").unwrap();
-        assert!(matches!(Place::take(Some(&path), false).unwrap_err().why, Why::NotOurs));
+        assert!(matches!(Place::take(Some(&path), false).unwrap_err().why, Why::NotOurs { .. }));
         assert_eq!(fs::read_to_string(path.join(MARKER)).unwrap(), "mine");
     }
 

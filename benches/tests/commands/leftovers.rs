@@ -68,3 +68,13 @@ fn live_runs_links_and_other_files_stay() {
     assert!(ran(&dir, CEILING, 0).contains(&name));
     assert_eq!(names(&place), ["notes"]);
 }
+
+#[test]
+fn a_refused_run_still_reports_what_it_removed() {
+    let dir = dir("leftovers-refused");
+    let (_, name) = start(&dir, "");
+    fs::write(dir.join("notes"), "x").unwrap();
+    let printed = ran(&dir, &format!("{CEILING} --dir ."), 2);
+    assert_eq!(names(&dir), ["notes"]);
+    assert!(printed.contains(&format!("removed ./{name}")), "{printed}");
+}

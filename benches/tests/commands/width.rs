@@ -1,5 +1,8 @@
 //! Reports fit 120 columns, and help fits the terminal.
 
+use std::fs;
+use std::path::Path;
+
 use crate::support::{bench, dir, ran, text};
 
 fn assert_fits(text: &str, columns: usize) {
@@ -38,4 +41,13 @@ fn help_fits_the_terminal() {
             assert_fits(&text(&output), columns.min(120));
         }
     }
+}
+
+#[test]
+fn the_path_of_kept_files_stays_on_its_line() {
+    let dir = dir("width-kept").join("a long name with spaces".repeat(5));
+    fs::create_dir(&dir).unwrap();
+    let printed = ran(&dir, "crash --lives 1 --batches 5 --keep", 0);
+    let path = printed.lines().find_map(|line| line.strip_prefix("corelog-bench: files kept in "));
+    assert!(path.is_some_and(|path| Path::new(path).is_dir()), "{printed}");
 }
