@@ -13,7 +13,7 @@ use crate::scan::records::{self, IncompleteBackup};
 use crate::scan::topics::{Topics, partition_key};
 use crate::source::discover::{self, Accept, Found, Partition};
 
-const CATALOG_FILE: &str = "catalog.redb";
+pub(super) const CATALOG_FILE: &str = "catalog.redb";
 
 /// Flags that select partitions.
 #[derive(Debug, Default, Args)]

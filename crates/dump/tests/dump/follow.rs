@@ -184,6 +184,22 @@ fn offsets_that_retention_deletes_before_they_are_followed_are_named() {
 }
 
 #[test]
+fn damage_in_a_sealed_segment_is_reported_even_without_a_batch_header() {
+    let scratch = Scratch::new();
+    let mut sealed = Segment::new(0, 0, &[2, 2]);
+    sealed.bytes[..corelog_format::BATCH_HEADER_LEN].fill(0);
+    let end = sealed.bytes.len();
+    sealed.bytes.extend(b"garbage");
+    sealed.write(&scratch, ".");
+    Segment::new(0, 4, &[2]).write(&scratch, ".");
+    let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+    follower.expect(2..6);
+    let (code, err) = follower.end();
+    assert_eq!(code, Some(1));
+    assert!([0, end].iter().all(|at| err.contains(&format!("damage at {at}:"))), "{err}");
+}
+
+#[test]
 fn a_purge_begins_anew() {
     let scratch = Scratch::new();
     let dir = scratch.path().join("partitions/0");

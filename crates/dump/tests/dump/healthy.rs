@@ -118,7 +118,7 @@ fn no_command_raises_an_alarm_on_a_running_killed_or_closed_engine_or_its_backup
         fs::create_dir(scratch.path().join("killed")).unwrap();
         copy_at_one_moment(&scratch.path().join(DATA), &scratch.path().join("killed"));
         assert_calm(state, &scratch, READERS, DATA);
-        engine.client().backup(&scratch.path().join("backup")).wait().unwrap();
+        engine.client().backup(scratch.path().join("backup")).wait().unwrap();
         engine.close_blocking().unwrap();
         for dir in ["killed", DATA, "backup"] {
             let repairs = if has_journal && dir == "killed" { &REPAIRS[..1] } else { REPAIRS };
@@ -248,7 +248,7 @@ fn diff_tells_retention_and_new_messages_from_a_loss() {
     let scratch = Scratch::new();
     let engine = open(&scratch, false);
     roll(&engine);
-    engine.client().backup(&scratch.path().join("backup")).wait().unwrap();
+    engine.client().backup(scratch.path().join("backup")).wait().unwrap();
     engine.client().delete_segments(FIRST, 1).wait().unwrap();
     append(&engine, 2, 5, Ack::Durable);
     engine.close_blocking().unwrap();
@@ -275,6 +275,16 @@ fn diff_tells_retention_and_new_messages_from_a_loss() {
         }
         fs::rename(aside, log).unwrap();
     }
+    // Without its manifest, nothing shows that the log was trimmed and has not lost a file.
+    let dir = scratch.path().join(DATA).join(PARTITION);
+    fs::remove_file(dir.join("manifest")).unwrap();
+    for paths in &levels {
+        let ran = run(&scratch, &format!("diff --shared {paths}")).expect(1);
+        assert!(ran.out.contains("0 to 1 are only in B\n"), "{ran:?}");
+    }
+    fs::remove_dir_all(dir).unwrap();
+    let ran = run(&scratch, &format!("diff --shared {DATA} backup")).expect(1);
+    assert!(ran.out.contains("(A has no such partition)"), "{ran:?}");
 }
 
 #[test]

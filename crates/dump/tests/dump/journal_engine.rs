@@ -195,6 +195,28 @@ fn follow_finds_the_journaled_messages_of_new_and_purged_partitions() {
 }
 
 #[test]
+fn follow_names_what_retention_took_from_a_new_or_purged_partition() {
+    for partition in [1, 0] {
+        let scratch = Scratch::new();
+        let engine = created(&scratch);
+        let client = engine.client();
+        append(&client, Ack::Written);
+        let mut follower = Follower::start(scratch.path(), &["--from", "start"]);
+        follower.expect(0..1);
+        follower.while_stopped(|| {
+            if partition == 0 {
+                client.catalog().purge_topic("s", "t").wait().unwrap();
+            }
+            (0..3).for_each(|_| send(&client, partition, 600_000, Ack::Durable));
+            client.delete_segments(PartitionId::new(0, 0, partition), 1).wait().unwrap();
+        });
+        follower.expect(2..3);
+        let (code, err) = follower.end();
+        assert!(code == Some(1) && err.contains("offsets 0 to 1 were deleted"), "{code:?} {err}");
+    }
+}
+
+#[test]
 fn a_backlog_that_is_drained_under_a_slow_reader_is_read_from_the_segment() {
     let scratch = Scratch::new();
     let engine = Engine::builder(scratch.path()).shards(1).journal(true).journal_above(0);

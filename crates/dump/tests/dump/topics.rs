@@ -100,7 +100,30 @@ fn a_group_lags_in_every_partition_of_its_topic() {
         run(&scratch, "offsets --group idle --topic orders").expect(2);
         assert!(run(&scratch, "offsets --group biling").expect(2).err.contains("biling"));
         assert!(run(&scratch, "offsets --consumer ap").expect(0).err.contains("no consumer"));
+
+        engine.close_blocking().unwrap();
+        scratch.file("catalog.redb", &[1; 8192]);
+        assert!(run(&scratch, "offsets").expect(0).err.contains("may be too low"));
+        assert!(run(&scratch, "offsets --group billing").expect(2).err.contains("catalog"));
     }
+}
+
+#[test]
+fn links_to_partitions_of_different_topics_get_separate_totals() {
+    let links = Scratch::new();
+    let homes = ["a", "b"].map(|name| {
+        let (scratch, engine) = written(false);
+        let (first, group) = (PartitionId::new(0, 0, 0), ConsumerKey::group(0));
+        engine.client().store_offset(first, group, 0, Ack::Durable).wait().unwrap();
+        engine.close_blocking().unwrap();
+        let link = links.path().join(name);
+        let dir = scratch.path().join("streams/0/topics/0/partitions/0");
+        std::os::unix::fs::symlink(dir, &link).unwrap();
+        (scratch, link)
+    });
+    let [a, b] = homes.each_ref().map(|(_, link)| link.to_str().unwrap());
+    let document = dump(["offsets", "--json", a, b]).expect(0).json();
+    assert_eq!(document["totals"].as_array().unwrap().len(), 2);
 }
 
 #[test]

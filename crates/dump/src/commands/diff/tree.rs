@@ -14,12 +14,14 @@ use serde_json::json;
 
 use super::args::DiffArgs;
 use super::unread::{Evicted, compare_gaps};
+use crate::commands::topic_args::CATALOG_FILE;
 use crate::failure::{Failure, Shown};
 use crate::output::fold::Folded;
 use crate::output::json;
 use crate::output::names::Names;
 use crate::output::units::Count;
 use crate::scan::cursor::Cursor;
+use crate::scan::records::data_dir;
 use crate::scan::select::Selection;
 use crate::scan::tiered::local_manifest;
 use crate::scan::visit::Order;
@@ -45,6 +47,8 @@ enum Kind {
 enum Outside {
     BeforeStart,
     AfterEnd,
+    /// The search for partitions reports a directory that the catalog requires.
+    NoPartition,
 }
 
 #[derive(Serialize)]
@@ -153,8 +157,11 @@ pub(super) fn run(
 
 /// The offsets that a log must have at least, locally or in its bucket.
 fn retained(partition: &Partition) -> Range<u64> {
+    let has_catalog = || data_dir(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
     match local_manifest(&partition.dir).filter(|_| partition.whole) {
         Some(manifest) => manifest.log_start..manifest.local.mark.next_offset,
+        // An engine's log has lost its manifest, so nothing shows where it should start and end.
+        None if partition.whole && !partition.segments.is_empty() && has_catalog() => 0..u64::MAX,
         None => super::first_base(partition).map_or(0..0, |base| base..base),
     }
 }
@@ -193,7 +200,9 @@ fn compare<'a>(
             Ordering::Equal => (Kind::Different, a.start..a.end.min(b.end), false),
         };
         let other = usize::from(kind == Kind::OnlyInA);
-        let outside = if kind != Kind::Different && offsets.end <= retained[other].start {
+        let outside = if pair[other].is_none() {
+            Some(Outside::NoPartition)
+        } else if kind != Kind::Different && offsets.end <= retained[other].start {
             Some(Outside::BeforeStart)
         } else {
             let has_ended = heads[other].is_none() && offsets.start >= retained[other].end;
@@ -252,6 +261,7 @@ impl Comparison<'_> {
             let why = match outside {
                 Some(Outside::BeforeStart) => format!(" ({other} no longer retains them)"),
                 Some(Outside::AfterEnd) => format!(" ({other} ends before them)"),
+                Some(Outside::NoPartition) => format!(" ({other} has no such partition)"),
                 None => String::new(),
             };
             print(format!("offsets {from} to {} {what}{why}", to - 1))?;

@@ -89,7 +89,7 @@ pub(crate) fn run(
     partitions.iter().for_each(|partition| journals.watch(&partition.dir));
     // The ends are found first, so that nothing written during the slower steps is skipped.
     let ends = if from == From::End { journals.ends(session)? } else { Vec::new() };
-    add(session, &mut tails, &mut journals, partitions.clone(), from, &rows)?;
+    add(session, &mut tails, &mut journals, partitions.clone(), Some(from), &rows)?;
     journals.skip_to(session, &ends, by_incarnation(tails.values_mut()))?;
     if rows.selection.last.is_some() {
         print_last(session, partitions, &tails, &mut rows)?;
@@ -128,20 +128,21 @@ pub(crate) fn run(
             search_times = [search_times[1], search_times[2], began.elapsed()];
             let usual = search_times.into_iter().fold(Duration::MAX, Duration::min);
             next_search = Instant::now() + SEARCH_INTERVAL.max(usual * BACKOFF);
-            add(session, &mut tails, &mut journals, found, From::Start, &rows)?;
+            add(session, &mut tails, &mut journals, found, None, &rows)?;
             rows.shape.partition |= tails.len() > 1;
         }
     }
     Ok(())
 }
 
-/// Opens the partitions that are not followed yet, and updates the names of the others.
+/// Opens the partitions that are not followed yet, and updates the names of the others. `from` is
+/// `None` for partitions that have appeared since the command began.
 fn add(
     session: &mut Session,
     tails: &mut BTreeMap<PathBuf, Tail>,
     journals: &mut Journals,
     partitions: Vec<Partition>,
-    from: From,
+    from: Option<From>,
     rows: &Rows,
 ) -> Result<(), Failure> {
     for partition in partitions {
@@ -150,8 +151,13 @@ fn add(
             Some(tail) => tail.identify(partition),
             None => {
                 journals.watch(&dir);
-                let tail = Tail::open(session, partition, from, &rows.selection)?;
-                tails.extend(tail.map(|it| (dir, it)));
+                let start = from.unwrap_or(From::Start);
+                if let Some(mut tail) = Tail::open(session, partition, start, &rows.selection)? {
+                    if from.is_none() {
+                        tail.expect_all();
+                    }
+                    tails.insert(dir, tail);
+                }
             }
         }
     }

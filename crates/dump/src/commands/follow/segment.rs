@@ -123,12 +123,31 @@ impl SegmentReader {
         let Next::At(next) = resync::find(&mut self.source, at, anchor, &mut effort)? else {
             return Ok(false);
         };
-        session.damage();
-        let (path, why) = (Shown(&self.segment.path), &self.why);
-        session.say(format_args!("{path}: damage at {at}: {why}; resuming at {next}"))?;
+        self.report(session, &format!("resuming at {next}"))?;
         self.here = Start { at: next, next_offset: None, ..self.here };
         self.why.clear();
         Ok(true)
+    }
+
+    /// Like [`SegmentReader::step_over`] for a sealed segment, in which only zeros may follow the last
+    /// batch. Other bytes are reported even if no batch comes after them.
+    pub(super) fn step_over_sealed(&mut self, session: &mut Session) -> Result<bool, Failure> {
+        if self.source.zeros_to_end(self.here.at)? {
+            return Ok(false);
+        }
+        if self.why.is_empty() {
+            self.why.push_str("no batch header");
+        }
+        if self.step_over(session)? {
+            return Ok(true);
+        }
+        self.report(session, "nothing readable follows in this file").map(|()| false)
+    }
+
+    fn report(&self, session: &mut Session, outcome: &str) -> Result<(), Failure> {
+        session.damage();
+        let (path, at, why) = (Shown(&self.segment.path), self.here.at, &self.why);
+        session.say(format_args!("{path}: damage at {at}: {why}; {outcome}"))
     }
 }
 

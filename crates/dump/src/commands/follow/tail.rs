@@ -179,6 +179,15 @@ impl Tail {
         self.output.coverage.skip_before(offset);
     }
 
+    /// Notes that the partition was created or purged after `follow` began. All of its messages were
+    /// then requested, including those that were deleted before it was found.
+    pub(super) fn expect_all(&mut self) {
+        // Files without a manifest may be an extract, which can begin at any offset.
+        if self.incarnation().is_some() {
+            self.output.coverage.expect(0..0);
+        }
+    }
+
     /// Notes that a journal continues at `offset`. An engine journals a batch only after its predecessors
     /// are stored, so those that the segments do not supply are missing.
     pub(super) fn journal_resumes_at(&mut self, offset: u64) {
@@ -281,6 +290,7 @@ impl Tail {
         let has_moved = match (&mut self.reader, listed) {
             (Some(reader), Some(listed)) if reader.is_current() => {
                 match successor(&listed, &reader.segment) {
+                    Some(_) if is_overdue && reader.step_over_sealed(session)? => true,
                     Some(next)
                         if is_overdue
                             || next.named_offset == reader.here.next_offset
@@ -323,6 +333,7 @@ impl Tail {
             // The first listing may be from before the purge.
             let Some(listed) = self.relisted() else { return Ok(false) };
             self.restart(session, listed, selection)?;
+            self.expect_all();
             self.is_replaced = true;
             return Ok(true);
         }

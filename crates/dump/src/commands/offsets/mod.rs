@@ -70,10 +70,21 @@ pub(crate) fn run(session: &mut Session, args: &OffsetsArgs) -> Result<(), Failu
         true => print::json(&mut session.out, args, &logs)?,
         false => print::table(&mut session.out, session.style, args, &logs)?,
     }
+    let is_group = |key: &Key| key.0 == ConsumerKind::ConsumerGroup;
+    if logs.iter().any(|log| log.partition.names.is_none() && log.stored.keys().any(is_group)) {
+        session.say(
+            "without a readable catalog, a group is listed only where it has stored an offset, so \
+             its total may be too low",
+        )?;
+    }
     match (&args.group, &args.consumer) {
         _ if session.has_failed() => Ok(()),
         (Some(group), _) if !kinds.contains(&ConsumerKind::ConsumerGroup) => {
-            let why = format!("no group has the name or id {group:?}; omit --group to list them");
+            let hint = match partitions.iter().any(|it| it.names.is_none()) {
+                true => "names need a readable catalog, so omit --group to list the ids",
+                false => "omit --group to list them",
+            };
+            let why = format!("no group has the name or id {group:?}; {hint}");
             session.fail(Failure::not_ours(&args.paths[0], why))
         }
         // Consumers are not registered, so a misspelled one cannot be told from a new one.

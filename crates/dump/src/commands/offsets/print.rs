@@ -1,9 +1,8 @@
 //! The table and the JSON document of `offsets`.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use corelog_format::ConsumerKind;
 use serde::Serialize;
@@ -20,7 +19,7 @@ use crate::source::discover::Partition;
 /// A consumer or group, and the directory of the partition or topic that it reads.
 #[derive(Serialize)]
 struct Reader<'a> {
-    path: Cow<'a, str>,
+    path: String,
     #[serde(flatten)]
     names: Option<&'a Names>,
     kind: &'static str,
@@ -29,9 +28,9 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn new(args: &'a OffsetsArgs, dir: &'a Path, partition: &'a Partition, key: Key) -> Self {
+    fn new(args: &'a OffsetsArgs, dir: &Path, partition: &'a Partition, key: Key) -> Self {
         Reader {
-            path: dir.to_string_lossy(),
+            path: dir.to_string_lossy().into_owned(),
             names: partition.names.as_deref(),
             kind: if key.0 == ConsumerKind::Consumer { "consumer" } else { "group" },
             id: key.1,
@@ -78,13 +77,23 @@ struct Total<'a> {
     partitions: Vec<Position>,
 }
 
+/// The directory of a partition's topic. A short relative path or a link shows it only when resolved.
+fn topic_dir(partition: &Path) -> Option<PathBuf> {
+    let above = |dir: &Path| {
+        let topic = dir.parent().filter(|it| it.ends_with("partitions"))?.parent()?;
+        Some(if topic == Path::new("") { Path::new(".") } else { topic }.to_owned())
+    };
+    above(partition)
+        .or_else(|| above(&std::path::absolute(partition).ok()?))
+        .or_else(|| above(&partition.canonicalize().ok()?))
+}
+
 /// The lag of each reader in each topic. A directory that is in no topic stands for itself.
 fn totals<'a>(args: &'a OffsetsArgs, logs: &'a [Log<'a>]) -> impl Iterator<Item = Total<'a>> {
-    let mut topics = BTreeMap::<&Path, BTreeMap<Option<u64>, &Log<'_>>>::new();
+    let mut topics = BTreeMap::<PathBuf, BTreeMap<Option<u64>, &Log<'_>>>::new();
     for log in logs {
         let Partition { dir, id, .. } = log.partition;
-        let topic = id.and(dir.ancestors().nth(2).or(dir.parent())).unwrap_or(dir);
-        let topic = if topic == Path::new("") { Path::new(".") } else { topic };
+        let topic = id.and_then(|_| topic_dir(dir)).unwrap_or_else(|| dir.clone());
         topics.entry(topic).or_default().insert(*id, log);
     }
     topics.into_iter().flat_map(move |(dir, logs)| {
@@ -94,7 +103,7 @@ fn totals<'a>(args: &'a OffsetsArgs, logs: &'a [Log<'a>]) -> impl Iterator<Item 
             let first = logs.values().find(|log| log.lag(key).is_some())?.partition;
             let partitions = Vec::from_iter(logs.values().filter_map(|it| Position::new(it, key)));
             let lag = partitions.iter().map(|it| it.lag).fold(0, u64::saturating_add);
-            Some(Total { reader: Reader::new(args, dir, first, key), lag, partitions })
+            Some(Total { reader: Reader::new(args, &dir, first, key), lag, partitions })
         })
     })
 }
@@ -131,7 +140,7 @@ pub(super) fn table(
         let topic = reader.names.map(|names| format!("{names}, ")).unwrap_or_default();
         let name = reader.name.map(|name| format!(" {name:?}")).unwrap_or_default();
         let who = format!("{topic}{} {}{name}", reader.kind, reader.id);
-        let heading = Folded(Shown(Path::new(&*reader.path)).to_string(), who);
+        let heading = Folded(Shown(Path::new(&reader.path)).to_string(), who);
         writeln!(out, "{}", style.paint(Colour::Name, heading))?;
         for it in partitions {
             let cells = [it.partition_id, it.stored_offset, Some(it.next_offset), Some(it.lag)];
