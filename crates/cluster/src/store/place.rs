@@ -173,7 +173,36 @@ impl Store {
         Ok(())
     }
 
-    pub(super) async fn cut(&self, life: Life, mut end: u64) -> io::Result<()> {
+    /// Truncates the batches that are not known to be committed, unless all below `offset` are.
+    /// Returns the committed end.
+    ///
+    /// The partition may know more than the checkpoint does: tiering evicts only batches that have been
+    /// visible, which proves that they are committed, also after a restart.
+    pub(super) async fn cut_unproven(&self, life: Life, offset: u64) -> io::Result<u64> {
+        loop {
+            let (committed, held) = self.with_track(life, |it| (it.committed, it.held()));
+            if committed >= offset.min(held) {
+                return Ok(committed);
+            }
+            match self.try_cut(life, committed).await {
+                Err(ControlError::Log(LogError::Visible { visible, .. }))
+                    if visible > committed =>
+                {
+                    let end = visible.min(offset);
+                    self.with_track(life, |it| {
+                        (it.committed, it.stored) = (end, it.stored.max(end))
+                    });
+                }
+                cut => return cut.map(|()| committed).map_err(failed(life)),
+            }
+        }
+    }
+
+    pub(super) async fn cut(&self, life: Life, end: u64) -> io::Result<()> {
+        self.try_cut(life, end).await.map_err(failed(life))
+    }
+
+    async fn try_cut(&self, life: Life, mut end: u64) -> Result<(), ControlError> {
         let (log, committed) = (self.client.log(life.id()), self.state().track(life).committed);
         assert!(end >= committed, "{}: committed batches are truncated at {end}", life.id());
         loop {
@@ -185,7 +214,7 @@ impl Store {
                 {
                     end = start
                 }
-                Err(error) => return Err(failed(life)(error)),
+                Err(error) => return Err(error),
             }
         }
         self.with_track(life, |track| (track.stored, track.unconfirmed_end) = (end, 0));

@@ -135,14 +135,11 @@ impl Store {
     /// They become a hole even if this node holds hidden batches there, because it cannot prove that those
     /// were committed.
     async fn continue_at(&self, life: Life, offset: u64) -> io::Result<()> {
-        let (start, committed, held) =
-            self.with_track(life, |it| (it.start, it.committed, it.held()));
+        let committed = self.cut_unproven(life, offset).await?;
         if offset <= committed {
             return Ok(());
         }
-        if held > committed {
-            self.cut(life, committed).await?;
-        }
+        let start = self.with_track(life, |track| track.start);
         if start > committed {
             self.reset(life, start.min(offset)).await?;
         }

@@ -60,6 +60,25 @@ async fn a_start_inside_a_segment_holds_after_a_restart_and_on_a_node_that_was_a
 }
 
 #[tokio::test]
+async fn a_snapshot_skips_ahead_of_batches_that_were_visible_after_the_last_checkpoint() {
+    for visible in [2, 3] {
+        let mut leader = Rig::founder().await;
+        leader.checkpoint().await;
+        let (mut away, first) = (leader.follower().await, leader.next_index());
+        leader.send(1, &[1, 2, 3].map(|tag| (tag, LARGE))).await;
+        away.fetch(&leader, first..first + 3).await;
+        // As with evicted batches after a restart, only the partition knows that they are committed.
+        away.store.client.log(P).set_visible(visible).await.unwrap();
+        leader.send(2, &[4, 5, 6].map(|tag| (tag, LARGE))).await;
+        leader.apply().await;
+        leader.trim(2, 4).await;
+        leader.checkpoint().await;
+        away.install(&leader).await;
+        assert_eq!(away.visible().await, [5, 6]);
+    }
+}
+
+#[tokio::test]
 async fn a_prefix_that_no_entry_has_deleted_is_damage() {
     let node = filled().await;
     node.store.client.trim_to(P, 4).await.unwrap();
