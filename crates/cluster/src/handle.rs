@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -14,7 +15,7 @@ use tokio::sync::oneshot;
 
 use crate::entry::{Command, Life, Outcome, Unstamped};
 use crate::error::{COMMAND_BYTES_MAX, WriteError};
-use crate::shared::{APPEND_BYTES, Shared};
+use crate::shared::Shared;
 use crate::sync::lock;
 use crate::{Status, coordinator, retention};
 
@@ -60,18 +61,24 @@ impl Cluster {
         batch: &[u8],
     ) -> Result<u64, WriteError> {
         let admitted = admit(batch)?;
-        let _room = self.0.append_bytes.acquire_many(batch.len().min(APPEND_BYTES) as u32).await;
-        let _admission = self.0.space.admit(batch.len()).ok_or(WriteError::NotAccepted)?;
-        let send =
-            Unstamped { life: Life::new(partition, incarnation), admitted, bytes: batch.to_vec() };
-        #[cfg(feature = "canary")]
-        if let Some(base) = crate::early_ack::early_ack(&self.0, &send).await {
-            return Ok(base);
-        }
-        match self.0.propose(Command::Send(Box::new(send))).await? {
-            Outcome::Stored(base) => Ok(base),
-            _ => Err(WriteError::UnknownPartition),
-        }
+        let node = self.0.running().ok_or(WriteError::NotAccepted)?;
+        let append = pin!(async {
+            let _admission = self.0.space.admit(batch.len()).ok_or(WriteError::NotAccepted)?;
+            let send = Unstamped {
+                life: Life::new(partition, incarnation),
+                admitted,
+                bytes: batch.to_vec(),
+            };
+            #[cfg(feature = "canary")]
+            if let Some(base) = crate::early_ack::early_ack(&self.0, &send).await {
+                return Ok(base);
+            }
+            match self.0.propose(Command::Send(Box::new(send))).await? {
+                Outcome::Stored(base) => Ok(base),
+                _ => Err(WriteError::UnknownPartition),
+            }
+        });
+        node.appends.run(batch.len(), append).await.unwrap_or(Err(WriteError::NotAccepted))
     }
 
     /// The engine's catalog, with replicated changes. They fail with `Busy` where [`WriteError`] has

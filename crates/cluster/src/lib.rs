@@ -21,6 +21,7 @@
 
 mod action;
 mod admin;
+mod append_budget;
 mod canary;
 mod clock;
 mod codec;

@@ -228,7 +228,8 @@ impl Thread {
     /// Releases everybody who waits for the run that has ended.
     fn leave(&mut self) {
         self.shared.serve_until(None);
-        *lock(&self.shared.running) = None;
+        let ended = lock(&self.shared.running).take();
+        ended.into_iter().for_each(|node| node.appends.close());
         lock(&self.shared.moved).clear();
         self.shared.abandoned.send_replace(());
         while let Ok(proposal) = self.proposals.try_recv() {

@@ -10,8 +10,9 @@ use corelog::replication::Proposal;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
+use crate::append_budget::AppendBudget;
 use crate::entry::{Command, Consumer, LeaderId, Life, Outcome, Types};
 use crate::events::Events;
 use crate::group_commit::GroupCommit;
@@ -26,9 +27,6 @@ pub(crate) type Raft = openraft::Raft<Types, Store>;
 /// Consumer offsets that have changed in the engine, each with those who wait for its replication.
 pub(crate) type Moved = HashMap<(Life, Consumer), Vec<oneshot::Sender<()>>>;
 
-/// Bytes of the appends that are proposed and not answered.
-pub(crate) const APPEND_BYTES: usize = 128 << 20;
-
 /// A send of at most this many bytes may wait for others.
 const SMALL_SEND_BYTES: usize = 16 << 10;
 
@@ -40,7 +38,6 @@ pub(crate) struct Shared {
     pub(crate) client: Client,
     pub(crate) events: Events,
     pub(crate) proposals: mpsc::Sender<Proposal>,
-    pub(crate) append_bytes: Semaphore,
     pub(crate) moved: Mutex<Moved>,
     /// Somebody waits for an offset in `moved`.
     pub(crate) offsets_due: Notify,
@@ -76,6 +73,7 @@ pub(crate) struct Running {
     pub(crate) planning: tokio::sync::Mutex<()>,
     /// It knows no reason why another node should lead instead.
     pub(crate) is_fit: AtomicBool,
+    pub(crate) appends: AppendBudget,
     pub(crate) runtime: tokio::runtime::Handle,
     /// Each caller of [`Running::write`] holds a clone, so that they can be counted.
     writes: mpsc::Sender<Write>,
@@ -95,7 +93,6 @@ impl Shared {
             client,
             events: Events::default(),
             proposals,
-            append_bytes: Semaphore::new(APPEND_BYTES),
             moved: Mutex::default(),
             offsets_due: Notify::new(),
             retention_due: Default::default(),
@@ -171,6 +168,7 @@ impl Running {
             joining,
             planning,
             is_fit,
+            appends: AppendBudget::new(runtime.clone()),
             runtime,
             writes,
             began,

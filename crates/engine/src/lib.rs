@@ -159,6 +159,8 @@ pub use api::context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
 #[doc(hidden)]
+pub use corelog_shard::Watchdog;
+#[doc(hidden)]
 pub use data_dir::{durable, quarantine::Quarantine, replace_file, volumes};
 pub use error::any::{Error, Result};
 pub use limits::Limits;

@@ -77,4 +77,6 @@ pub use transport::records::{Batches, CopyOut, Lend, Messages, Record, RecordBat
 pub use transport::reply::Call;
 pub use transport::request::Follow;
 pub use transport::router::{Seat, Shards};
+#[doc(hidden)]
+pub use transport::watchdog::Watchdog;
 pub use worker::shard::Shard;

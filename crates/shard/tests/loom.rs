@@ -13,6 +13,9 @@ mod client_budget;
 mod sends;
 #[path = "../src/transport/wait_queue.rs"]
 mod wait_queue;
+#[path = "../src/transport/watchdog.rs"]
+#[expect(dead_code, reason = "`hold` shares its protocol with `acquire`")]
+mod watchdog;
 mod current {
     pub(crate) struct Waiter(std::task::Waker);
 

@@ -108,7 +108,8 @@ impl ShardContext {
     }
 
     /// Waits for capacity and queues the batch, like [`Producer::send`](crate::calls::Producer::send).
-    /// Sends to a partition are stored in the order in which they are first polled.
+    /// Sends to a partition are stored in the order in which they are first polled. A send that is
+    /// kept but not polled therefore delays the later sends of this shard's tasks to the same partition.
     ///
     /// # Errors
     /// The errors of `Producer::send`.

@@ -57,6 +57,25 @@ fn waiting_sends_take_turns_and_a_dropped_one_stores_nothing() {
 }
 
 #[test]
+fn an_unpolled_send_does_not_block_another_client() {
+    let engine = open("send_parked", Limits { appends_in_flight: 1, ..small() });
+    let [mut producer, mut other] = [(); 2].map(|()| engine.client().producer(P));
+    let mut parked =
+        Box::pin(async move { producer.send(batch(0, 1, 9), Ack::Written).await?.await });
+    // On the shard, the first append cannot complete before the send is polled.
+    let started = engine.run_on_shard(P.owner(2), |shard| async move {
+        let first = shard.append(P, batch(0, 1, 9), Ack::Written);
+        assert!(poll_once(&mut parked).await.is_none());
+        (first, parked)
+    });
+    let (first, parked) = block_on(started).unwrap();
+    first.wait().unwrap();
+    let call = other.send_blocking(batch(0, 1, 9), Ack::Written).unwrap();
+    assert_eq!(call.wait().unwrap().base_offset, 1);
+    assert_eq!(block_on(parked).unwrap().base_offset, 2);
+}
+
+#[test]
 fn a_send_fails_for_an_invalid_batch_and_when_the_engine_closes() {
     let engine = open("send_closed", Limits { appends_in_flight: 1, ..small() });
     let mut producer = engine.client().producer(P);

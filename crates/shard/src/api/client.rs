@@ -58,7 +58,7 @@ pub(crate) enum Outgoing {
 }
 
 impl Outgoing {
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         match self {
             Outgoing::Raw(bytes) | Outgoing::Stamped(bytes) | Outgoing::Conditional(bytes, _) => {
                 bytes.len()

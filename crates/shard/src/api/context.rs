@@ -8,6 +8,7 @@ use corelog_io::{Platform, Spawn};
 use corelog_storage::{Ack, ConsumerKey, PollQuery, Position};
 
 use crate::api::client::{AppendCall, Client, FlushCall, Outgoing, PollCall, WatermarksCall};
+use crate::api::send::SendOrder;
 use crate::error::{AppendError, OffsetError, Unavailable};
 use crate::limits::ClientLimits;
 use crate::placement::PartitionId;
@@ -25,6 +26,7 @@ use crate::worker::shard::{BytesOf, Shard, State};
 pub struct ShardContext<P: Platform, L: Lend<BytesOf<P>>> {
     state: Rc<State<P, L>>,
     client: Rc<Client>,
+    order: Rc<SendOrder>,
     epoch: Option<u64>,
     batch_max: u32,
 }
@@ -38,6 +40,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
         self.state.is_full(to, reserved)
     }
 
+    fn is_direct(&self, to: &Handle) -> bool {
+        self.state.is_direct(to)
+    }
+
     fn epoch(&self) -> Option<u64> {
         self.epoch
     }
@@ -49,7 +55,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for ShardContext<P, L> {
 
 impl<P: Platform, L: Lend<BytesOf<P>>> Clone for ShardContext<P, L> {
     fn clone(&self) -> Self {
-        ShardContext { state: Rc::clone(&self.state), client: Rc::clone(&self.client), ..*self }
+        ShardContext {
+            state: Rc::clone(&self.state),
+            client: Rc::clone(&self.client),
+            order: Rc::clone(&self.order),
+            ..*self
+        }
     }
 }
 
@@ -63,7 +74,13 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
 impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     fn new(state: Rc<State<P, L>>, limits: &ClientLimits) -> Self {
         let client = state.seat.shards.client(limits);
-        ShardContext { state, client: Rc::new(client), epoch: None, batch_max: u32::MAX }
+        ShardContext {
+            state,
+            client: Rc::new(client),
+            order: Rc::default(),
+            epoch: None,
+            batch_max: u32::MAX,
+        }
     }
 
     /// As [`Client::pinned`]. Writes to no memory that other threads share.
@@ -111,7 +128,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
         bytes: Bytes,
         ack: Ack,
     ) -> Result<AppendCall, AppendError> {
-        self.client.send_by(&self.pinned(), partition, bytes, ack).await
+        self.client.send_in_order(&self.pinned(), &self.order, partition, bytes, ack).await
     }
 
     /// As [`Client::flush`].

@@ -48,8 +48,9 @@ impl Producer {
     /// other errors of an append. Neither fails with `Busy`.
     ///
     /// # Cancel safety
-    /// If this future is dropped, the batch is not stored. Drop a send that you no longer poll, because
-    /// it keeps its reservation: other clients' sends may wait behind it, and appends may be `Busy`.
+    /// If this future is dropped, the batch is not stored. A send that is kept but not polled loses its
+    /// position and its reservation 10 to 20 ms after it was woken. Until then, other sends may wait
+    /// behind it, and appends may be `Busy`. Its next poll queues it again and doubles that period, up to 1.3 s.
     pub async fn send(
         &mut self,
         batch: impl Into<Bytes>,

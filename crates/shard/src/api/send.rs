@@ -1,59 +1,148 @@
 //! Appends that wait for capacity instead of failing with `Busy`.
 
+use std::cell::RefCell;
+use std::ops::ControlFlow::{self, Break, Continue};
+use std::sync::{Arc, Weak};
+
 use bytes::Bytes;
-use corelog_storage::Ack;
+use corelog_storage::{Ack, Appended};
+use rustc_hash::FxHashMap;
 
 use crate::api::client::{AppendCall, Client, Outgoing, deliver};
-use crate::error::AppendError;
+use crate::error::{AppendError, Unavailable};
 use crate::placement::PartitionId;
 use crate::transport::budget::Permit;
-use crate::transport::router::Route;
+use crate::transport::client_budget::ClientBudget;
+use crate::transport::reply::Ends;
+use crate::transport::router::{ByMailbox, Handle, Route};
+use crate::transport::wait_queue::{Ticket, WaitQueue};
+
+type Sent = Result<AppendCall, AppendError>;
+
+/// The order of a context's waiting sends to each partition. A position here reserves no capacity.
+#[derive(Default)]
+pub(super) struct SendOrder(RefCell<FxHashMap<PartitionId, Weak<WaitQueue>>>);
+
+impl SendOrder {
+    fn queue(&self, partition: PartitionId) -> Option<Arc<WaitQueue>> {
+        self.0.borrow().get(&partition)?.upgrade()
+    }
+
+    fn join(&self, partition: PartitionId) -> Ticket {
+        let queue = self.queue(partition).unwrap_or_default();
+        let mut queues = self.0.borrow_mut();
+        if queues.len() == queues.capacity() {
+            queues.retain(|_, queue| queue.strong_count() > 0);
+        }
+        queues.insert(partition, Arc::downgrade(&queue));
+        queue.join(0)
+    }
+}
 
 impl Client {
-    /// Queues the batch as soon as it fits. The sends of a client to one shard take turns, which keeps
-    /// their order. Cancel-safe: nothing is queued before this completes.
+    /// Queues the batch as soon as it fits. Cancel-safe: nothing is queued before this completes.
     pub(crate) async fn send_by(
         &self,
         route: &impl Route,
         partition: PartitionId,
         bytes: Bytes,
         ack: Ack,
-    ) -> Result<AppendCall, AppendError> {
-        let (handle, len) = (self.shards().owner_of(partition), bytes.len());
-        let (appends, turns) = (&handle.appends, self.budget.turns(handle.index));
+    ) -> Sent {
+        match self.try_send(route, partition, Outgoing::Raw(bytes), ack) {
+            Break(sent) => sent,
+            Continue(batch) => self.wait_and_send(route, partition, batch, ack).await,
+        }
+    }
+
+    /// As [`Client::send_by`], but after the earlier sends in `order`, however late those are polled.
+    pub(super) async fn send_in_order(
+        &self,
+        route: &impl Route,
+        order: &SendOrder,
+        partition: PartitionId,
+        bytes: Bytes,
+        ack: Ack,
+    ) -> Sent {
         let mut batch = Outgoing::Raw(bytes);
-        if turns.is_empty() {
-            match self.append_by(route, partition, batch, ack) {
-                (call, Some(unsent)) if is_busy(&call) => batch = unsent,
-                (call, _) => return queued(call),
+        if order.queue(partition).is_none() {
+            match self.try_send(route, partition, batch, ack) {
+                Break(sent) => return sent,
+                Continue(unsent) => batch = unsent,
             }
         }
-        let turn = turns.join(0);
-        turn.until(|| Some(())).await;
-        // Every send takes its resources in the same order, and keeps them while it waits for the next.
+        // The watchdog gets only a clone, so it reports a close but cannot take the position away.
+        let position = Arc::new(order.join(partition));
+        let turn = || {
+            let position = Arc::clone(&position);
+            async move { position.until(|| Some(())).await }
+        };
+        self.shards()
+            .owner_of(partition)
+            .watchdog
+            .acquire(turn)
+            .await
+            .ok_or(Unavailable::Closed)?;
+        self.wait_and_send(route, partition, batch, ack).await
+    }
+
+    fn try_send(
+        &self,
+        route: &impl Route,
+        partition: PartitionId,
+        batch: Outgoing,
+        ack: Ack,
+    ) -> ControlFlow<Sent, Outgoing> {
+        match self.budget.turns(self.shards().owner(partition)).is_empty() {
+            true => outcome(self.append_by(route, partition, batch, ack)),
+            false => Continue(batch),
+        }
+    }
+
+    async fn wait_and_send(
+        &self,
+        route: &impl Route,
+        partition: PartitionId,
+        mut batch: Outgoing,
+        ack: Ack,
+    ) -> Sent {
+        let (handle, len) = (self.shards().owner_of(partition), batch.len());
+        let is_direct = route.is_direct(handle);
+        let wait = || reserve(Arc::clone(&self.budget), Arc::clone(handle), len, is_direct);
         loop {
-            let mut charge =
-                Some(appends.unless_closed(self.budget.acquire(handle.index, len)).await?);
-            let ticket = appends.budget().waiters.join(len);
-            let permit = || Permit::in_turn(appends.budget(), &mut charge, len);
-            let permit = appends.unless_closed(ticket.until(permit)).await?;
-            let admitted = batch.admit(&handle.scratch)?;
-            let slot = || if route.is_full(handle, 0) { None } else { appends.take_slot() };
-            let ends =
-                appends.begin_in(appends.unless_closed(ticket.until(slot)).await?, permit)?;
-            match deliver(route, handle, (partition, self.epoch(route)), admitted, ack, ends) {
+            let (_tickets, ends) =
+                handle.watchdog.acquire(wait).await.ok_or(Unavailable::Closed)??;
+            let (admitted, epoch) = (batch.admit(&handle.scratch)?, self.epoch(route));
+            match outcome(deliver(route, handle, (partition, epoch), admitted, ack, ends)) {
+                Break(sent) => return sent,
                 // Another thread has just filled the mailbox.
-                (call, Some(unsent)) if is_busy(&call) => batch = unsent,
-                (call, _) => return queued(call),
+                Continue(unsent) => batch = unsent,
             }
         }
     }
 }
 
-fn is_busy(call: &AppendCall) -> bool {
-    matches!(call.refusal(), Some(AppendError::Busy))
+/// Waits for everything that an append of `len` bytes needs. Every send takes its resources in the same
+/// order, and keeps them while it waits for the next. The tickets keep its turn and its room in the mailbox.
+async fn reserve(
+    client: Arc<ClientBudget>,
+    handle: Arc<Handle>,
+    len: usize,
+    is_direct: bool,
+) -> Result<([Ticket; 2], Ends<Appended, AppendError>), Unavailable> {
+    let (appends, turn) = (&handle.appends, client.turns(handle.index).join(0));
+    turn.until(|| Some(())).await;
+    let mut charge = Some(client.acquire(handle.index, len).await);
+    let ticket = appends.budget().waiters.join(len);
+    let permit = ticket.until(|| Permit::in_turn(appends.budget(), &mut charge, len)).await;
+    let has_room = || is_direct || !ByMailbox.is_full(&handle, 0);
+    let slot = ticket.until(|| if has_room() { appends.take_slot() } else { None }).await;
+    Ok(([ticket, turn], appends.begin_in(slot, permit)?))
 }
 
-fn queued(call: AppendCall) -> Result<AppendCall, AppendError> {
-    call.refusal().cloned().map_or(Ok(call), Err)
+/// Continues with the batch if the append was `Busy`.
+fn outcome((call, unsent): (AppendCall, Option<Outgoing>)) -> ControlFlow<Sent, Outgoing> {
+    match (call.refusal().cloned(), unsent) {
+        (Some(AppendError::Busy), Some(batch)) => Continue(batch),
+        (refusal, _) => Break(refusal.map_or(Ok(call), Err)),
+    }
 }

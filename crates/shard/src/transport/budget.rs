@@ -16,7 +16,7 @@ pub(crate) struct Budget {
     bytes_max: usize,
     refused: AtomicU64,
     /// Woken when a request completes, a reply slot is freed or the mailbox gets room.
-    pub(crate) waiters: WaitQueue,
+    pub(crate) waiters: Arc<WaitQueue>,
 }
 
 impl Budget {
@@ -27,7 +27,7 @@ impl Budget {
             requests_max,
             bytes_max,
             refused: AtomicU64::new(0),
-            waiters: WaitQueue::default(),
+            waiters: Arc::default(),
         }
     }
 

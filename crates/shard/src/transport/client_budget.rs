@@ -37,7 +37,7 @@ struct Share {
     /// Bytes by which a request in flight exceeds the whole limit.
     excess: AtomicUsize,
     /// The appends to this shard that wait for capacity. Only the first one tries to get it.
-    turns: WaitQueue,
+    turns: Arc<WaitQueue>,
     /// The sends to any shard that wait for the client's capacity.
     waiters: Arc<WaitQueue>,
 }
@@ -63,7 +63,7 @@ impl ClientBudget {
                 requests: part(requests_max),
                 bytes: part(bytes_max),
                 excess: 0.into(),
-                turns: WaitQueue::default(),
+                turns: Arc::default(),
                 waiters: Arc::clone(&waiters),
             })
         };
@@ -107,11 +107,11 @@ impl ClientBudget {
     }
 
     /// The order of the appends that wait to be sent to `shard`.
-    pub(crate) fn turns(&self, shard: usize) -> &WaitQueue {
+    pub(crate) fn turns(&self, shard: usize) -> &Arc<WaitQueue> {
         &self.shares[shard & (self.shares.len() - 1)].turns
     }
 
-    fn waiters(&self) -> &WaitQueue {
+    fn waiters(&self) -> &Arc<WaitQueue> {
         &self.shares[0].waiters
     }
 

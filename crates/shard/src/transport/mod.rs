@@ -22,3 +22,4 @@ mod startup;
 mod sync;
 pub(crate) mod wait_queue;
 mod wake;
+pub(crate) mod watchdog;

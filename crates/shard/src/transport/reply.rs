@@ -15,9 +15,9 @@
 //! any more, so a shard that comes back to life cannot answer someone else.
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::mem;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll};
@@ -28,7 +28,6 @@ use crate::transport::budget::{Budget, Caller, Permit};
 use crate::transport::current::Waiter;
 use crate::transport::polling::Polling;
 use crate::transport::slab::Slab;
-use crate::transport::wait_queue::WaitQueue;
 
 /// The slots of one kind of request to one shard. The alignment keeps it apart from its reference count.
 #[repr(align(128))]
@@ -38,8 +37,6 @@ pub(crate) struct Replies<V, E> {
     pub(crate) polling: OnceLock<Arc<Polling>>,
     budget: Arc<Budget>,
     closed: AtomicBool,
-    /// Woken when the table closes.
-    closing: WaitQueue,
     /// Called with the slot when a caller drops a call whose reply is watched.
     tell: Option<Tell>,
 }
@@ -93,7 +90,6 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
             polling: OnceLock::new(),
             budget: Arc::new(Budget::new(requests, bytes)),
             closed: AtomicBool::new(false),
-            closing: WaitQueue::default(),
             tell,
         })
     }
@@ -152,21 +148,6 @@ impl<V, E: From<Unavailable>> Replies<V, E> {
     /// Hands out no slot any more. What is on its way is still answered.
     pub(crate) fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
-        self.closing.wake_first();
-    }
-
-    /// Awaits `wait`, or fails when the table closes.
-    pub(crate) async fn unless_closed<T>(
-        &self,
-        wait: impl Future<Output = T>,
-    ) -> Result<T, Unavailable> {
-        let closed = async { self.closing.join(0).until(|| self.is_closed().then_some(())).await };
-        let (mut wait, mut closed) = (pin!(wait), pin!(closed));
-        poll_fn(|cx| match wait.as_mut().poll(cx) {
-            Poll::Pending => closed.as_mut().poll(cx).map(|()| Err(Unavailable::Closed)),
-            ready => ready.map(Ok),
-        })
-        .await
     }
 
     /// Answers everyone `Closed`, now and for ever. Callable from any thread, any number of times.

@@ -18,6 +18,7 @@ use crate::transport::records::Records;
 use crate::transport::remote_wake::Home;
 use crate::transport::reply::{Call, Replies, Reply, Tell};
 use crate::transport::request::{Ask, Follow, Opening, Request};
+use crate::transport::watchdog::Watchdog;
 
 /// Requests in flight for which there is no limit of their own: openings, flushes and the like.
 const CONTROLS_IN_FLIGHT: usize = 1024;
@@ -55,6 +56,10 @@ pub(crate) struct Handle {
     /// For the batches on their way to it.
     pub(crate) scratch: Scratch,
     pub(crate) appends: Arc<Replies<corelog_storage::Appended, AppendError>>,
+    /// Watches the sends that wait for capacity.
+    pub(crate) watchdog: Arc<Watchdog>,
+    /// Asks the shard to run the watchdog.
+    pub(crate) is_watchdog_due: Arc<AtomicBool>,
     pub(crate) polls: Arc<Replies<Records, PollError>>,
     /// Somebody gave up a poll that waits, and the mailbox had no room to say so.
     pub(crate) missed: Arc<AtomicBool>,
@@ -276,6 +281,11 @@ pub(crate) trait Route {
     /// True if the mailbox has no room beyond `reserved` requests. This saves the work before a refused delivery.
     fn is_full(&self, to: &Handle, reserved: usize) -> bool;
 
+    /// True if requests to this shard bypass its mailbox.
+    fn is_direct(&self, _to: &Handle) -> bool {
+        false
+    }
+
     /// The epoch that requests on this route are pinned to.
     fn epoch(&self) -> Option<u64> {
         None
@@ -336,6 +346,12 @@ impl Handle {
         let missed = Arc::new(AtomicBool::new(false));
         let tell = on_cancel(sender.clone(), Arc::clone(&missed));
         let home = Home::new(limits.mailbox_requests, inbox.sleep());
+        let is_watchdog_due = Arc::new(AtomicBool::new(false));
+        let (is_due, sleep) = (Arc::clone(&is_watchdog_due), inbox.sleep());
+        let watchdog = Watchdog::new(move |_| {
+            is_due.store(true, Ordering::Relaxed);
+            sleep.notify();
+        });
         let handle = Handle {
             index,
             home: Arc::new(home),
@@ -344,6 +360,8 @@ impl Handle {
             mailbox: sender,
             scratch: Scratch::default(),
             appends: Replies::new(limits.appends_in_flight, limits.append_bytes_in_flight),
+            watchdog,
+            is_watchdog_due,
             polls: Replies::telling(limits.polls_in_flight, usize::MAX, Some(tell)),
             missed,
             flushes: controls(),
@@ -409,6 +427,7 @@ impl Handle {
     /// Refuses all calls from now on; what is on its way is still answered.
     pub(crate) fn stop_intake(&self) {
         self.appends.close();
+        self.watchdog.close();
         self.polls.close();
         self.flushes.close();
         self.watermarks.close();
@@ -434,6 +453,7 @@ impl Handle {
     pub(crate) fn fail_all(&self) {
         self.home.end();
         self.appends.fail_all();
+        self.watchdog.close();
         self.polls.fail_all();
         self.flushes.fail_all();
         self.watermarks.fail_all();

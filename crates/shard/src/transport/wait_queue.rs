@@ -3,11 +3,13 @@
 //! Only the first waiter tries to get capacity, and new requests must leave what all waiters have
 //! reserved. A waiter joins and then tries, while a releaser changes its counter and then looks for
 //! waiters. Each has a fence in between, so one of them sees the other.
+//!
+//! A ticket that is not polled blocks the queue, so callers' futures wait through the `watchdog`.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::future::poll_fn;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 
 use super::current::Waiter;
@@ -35,8 +37,8 @@ struct Tickets {
 }
 
 /// A position in the queue. Dropping the first one wakes the next.
-pub(crate) struct Ticket<'a> {
-    queue: &'a WaitQueue,
+pub(crate) struct Ticket {
+    queue: Arc<WaitQueue>,
     number: u64,
     bytes: usize,
 }
@@ -55,14 +57,14 @@ impl WaitQueue {
     }
 
     /// Reserves one request of `bytes` until the ticket is dropped.
-    pub(crate) fn join(&self, bytes: usize) -> Ticket<'_> {
+    pub(crate) fn join(self: &Arc<Self>, bytes: usize) -> Ticket {
         let mut tickets = self.lock();
         let number = tickets.waiters.last_key_value().map_or(0, |(last, _)| last + 1);
         tickets.waiters.insert(number, None);
         tickets.bytes += bytes;
         self.has_tickets.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
-        Ticket { queue: self, number, bytes }
+        Ticket { queue: Arc::clone(self), number, bytes }
     }
 
     pub(crate) fn wake_first(&self) {
@@ -85,7 +87,7 @@ impl fmt::Debug for WaitQueue {
     }
 }
 
-impl Ticket<'_> {
+impl Ticket {
     /// Waits until this ticket is the first and `attempt` succeeds. A failed attempt must not wake the queue.
     pub(crate) async fn until<T>(&self, mut attempt: impl FnMut() -> Option<T>) -> T {
         poll_fn(|cx| {
@@ -100,7 +102,7 @@ impl Ticket<'_> {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for Ticket {
     fn drop(&mut self) {
         let mut tickets = self.queue.lock();
         let was_first = tickets.waiters.keys().next() == Some(&self.number);

@@ -10,11 +10,12 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 
 use corelog_io::store::ObjectStore;
 use corelog_io::task::then;
-use corelog_io::{Disk, Platform, Spawn};
+use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_storage::{
     Journal, LogConfig, OpenReport, Ownership, Partition, Place, Shared, SharedLimits, TierConfig,
 };
@@ -181,6 +182,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         while !state.is_ending() {
             state.linger().await;
             state.rest().await;
+            state.start_watchdog_if_due();
             state.at_once.begin_run();
             // Under load the mailbox is never empty: others get their turn between two runs. After
             // one that copied much the device may have run dry: it gets what is ready for it.
@@ -213,10 +215,11 @@ impl<P: Platform, L> State<P, L> {
 
     /// Ends when something has come in from other threads, or the shard is to end.
     async fn rest(&self) {
-        let home = &self.seat.handle.home;
+        let Handle { home, is_watchdog_due, .. } = &*self.seat.handle;
+        let has_work = || !home.is_empty() || is_watchdog_due.load(Ordering::Relaxed);
         // A task that looks into the mailbox may have met the end: its push woke this loop, which
         // finds the mailbox empty.
-        let mut ready = pin!(self.seat.inbox.ready_or(|| self.is_ending() || !home.is_empty()));
+        let mut ready = pin!(self.seat.inbox.ready_or(|| self.is_ending() || has_work()));
         poll_fn(|cx| {
             let ready = ready.as_mut().poll(cx);
             let mine = ready.is_pending().then(|| cx.waker().clone());
@@ -225,6 +228,17 @@ impl<P: Platform, L> State<P, L> {
             ready
         })
         .await;
+    }
+
+    fn start_watchdog_if_due(&self) {
+        let Handle { watchdog, is_watchdog_due, .. } = &*self.seat.handle;
+        if is_watchdog_due.load(Ordering::Relaxed) {
+            // It is not set again until this run has ended.
+            is_watchdog_due.store(false, Ordering::Relaxed);
+            let (watchdog, platform) = (Arc::clone(watchdog), self.platform().clone());
+            let run = async move { watchdog.run(|tick| platform.clock().sleep(tick)).await };
+            self.platform().spawn().spawn(run);
+        }
     }
 
     pub(crate) async fn yield_now(&self) {
@@ -469,7 +483,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Glance for Rc<State<P, L>> {
 /// Code on the shard: own partitions directly, others through their mailbox.
 impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<State<P, L>> {
     fn deliver(&self, to: &Handle, request: Request) -> Option<(Request, Unavailable)> {
-        if to.index == self.index() {
+        if self.is_direct(to) {
             self.serve(request);
             return None;
         }
@@ -477,6 +491,10 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Route for Rc<State<P, L>> {
     }
 
     fn is_full(&self, to: &Handle, reserved: usize) -> bool {
-        to.index != self.index() && ByMailbox.is_full(to, reserved)
+        !self.is_direct(to) && ByMailbox.is_full(to, reserved)
+    }
+
+    fn is_direct(&self, to: &Handle) -> bool {
+        to.index == self.index()
     }
 }

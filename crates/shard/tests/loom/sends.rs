@@ -10,6 +10,7 @@ use loom::thread::spawn;
 use crate::Parker;
 use crate::budget::{Budget, Permit};
 use crate::client_budget::ClientBudget;
+use crate::watchdog::Watchdog;
 
 fn check(model: fn()) {
     let mut builder = loom::model::Builder::new();
@@ -77,5 +78,46 @@ fn a_request_that_loses_a_race_leaves_no_send_asleep() {
         drop(Permit::take(&shard, None, 6));
         drop(block_on(shard.waiters.join(6).until(|| Permit::in_turn(&shard, &mut None, 6))));
         thread.join().unwrap();
+    });
+}
+
+/// Whether a watched send got the shard's whole budget.
+async fn send(watchdog: &Arc<Watchdog>, shard: &Arc<Budget>) -> bool {
+    let wait = || {
+        let shard = Arc::clone(shard);
+        async move { shard.waiters.join(10).until(|| Permit::in_turn(&shard, &mut None, 10)).await }
+    };
+    watchdog.acquire(wait).await.is_some()
+}
+
+#[test]
+fn an_unpolled_send_passes_its_turn_on() {
+    check(|| {
+        // Time passes arbitrarily fast, so the polled send can lose its position too.
+        let watchdog = Watchdog::new(|watchdog| {
+            spawn(move || block_on(watchdog.run(|_| async {})));
+        });
+        let shard = Arc::new(Budget::new(1, 10));
+        let held = Permit::take(&shard, None, 1).unwrap();
+        let mut parked = pin!(send(&watchdog, &shard));
+        assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        drop(held);
+        assert!(block_on(send(&watchdog, &shard)));
+        assert!(block_on(parked));
+        assert_eq!((shard.in_flight(), shard.waiters.is_empty()), ((0, 0), true));
+    });
+}
+
+#[test]
+fn a_close_wakes_a_send_behind_an_unpolled_one() {
+    check(|| {
+        let (watchdog, shard) = (Watchdog::new(drop), Arc::new(Budget::new(1, 10)));
+        let (_held, closing) = (Permit::take(&shard, None, 1).unwrap(), Arc::clone(&watchdog));
+        let mut parked = pin!(send(&watchdog, &shard));
+        assert!(parked.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        let thread = spawn(move || closing.close());
+        assert!(!block_on(send(&watchdog, &shard)));
+        thread.join().unwrap();
+        assert!(shard.waiters.is_empty());
     });
 }

@@ -4,9 +4,10 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Wake, Waker};
+use std::time::Duration;
 
 use corelog_io::sim::Sim;
-use corelog_io::{Platform, Spawn};
+use corelog_io::{Clock, Platform, Spawn};
 use corelog_shard::{AppendError, ClientLimits, ShardLimits, Shards};
 use corelog_storage::Ack;
 
@@ -103,4 +104,109 @@ fn a_send_that_waits_for_its_client_fails_when_its_shard_ends() {
     drop(seats.pop());
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
     assert!(matches!(Sim::new(1).run(send), Err(AppendError::Closed)));
+}
+
+async fn pause(sim: &Sim, millis: u64) {
+    sim.platform().clock().sleep(Duration::from_millis(millis)).await;
+}
+
+#[test]
+fn unpolled_sends_release_every_limit_and_complete_later() {
+    let (roomy, one) = (ClientLimits::default, batch([0]).len());
+    for (of_shard, of_client) in [
+        (ShardLimits { appends_in_flight: 1, ..ShardLimits::default() }, roomy()),
+        (ShardLimits { append_bytes_in_flight: one, ..ShardLimits::default() }, roomy()),
+        (ShardLimits { mailbox_requests: 1, ..ShardLimits::default() }, roomy()),
+        (ShardLimits::default(), limits(1, 1 << 20)),
+        (ShardLimits::default(), limits(9, one)),
+    ] {
+        let sim = Sim::new(1);
+        sim.run(async {
+            let shards = running(&sim, of_shard).await;
+            let client = shards.client(&of_client);
+            let send = || {
+                Box::pin(async {
+                    client.producer(id(0)).send(batch([0]), Ack::Written).await?.await
+                })
+            };
+            let first = client.append(id(0), batch([0]), Ack::Written);
+            let mut parked = [(); 50].map(|()| send());
+            for send in &mut parked {
+                waits(send.as_mut());
+            }
+            first.await.unwrap();
+            // Too short for one grace period per send.
+            pause(&sim, 100).await;
+            for client in [&client, &shards.client(&of_client)] {
+                client.append(id(0), batch([0]), Ack::Written).await.unwrap();
+            }
+            assert_eq!(send().await.unwrap().base_offset, 3);
+            for (offset, send) in (4..).zip(parked) {
+                assert_eq!(send.await.unwrap().base_offset, offset);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_large_send_on_a_slow_executor_is_not_starved() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let append_bytes_in_flight = 3 * batch([0]).len();
+        let shards =
+            running(&sim, ShardLimits { append_bytes_in_flight, ..ShardLimits::default() }).await;
+        let client = shards.client(&ClientLimits::default());
+        let mut producer = client.producer(id(0));
+        let mut large = pin!(producer.send(batch(1..100), Ack::Written));
+        let mut rounds = 0;
+        // Unless the send's reservation has lasted, a small append is in flight whenever it is polled.
+        while client.append(id(0), batch([0]), Ack::Written).refusal().is_none() {
+            waits(large.as_mut());
+            pause(&sim, 100).await;
+            rounds += 1;
+            assert!(rounds <= 5, "the grace period must have grown to 160 ms");
+        }
+        assert!(rounds > 1, "the first grace period is shorter than a round");
+        assert_eq!(large.await.unwrap().await.unwrap().base_offset, rounds);
+    });
+}
+
+#[test]
+fn an_unpolled_send_of_a_context_keeps_its_order_only_within_its_partition() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let (shards, mut seats) =
+            Shards::new(1, &ShardLimits { appends_in_flight: 1, ..ShardLimits::default() });
+        let shard = shard(seats.remove(0), &sim);
+        let context = shard.context(&ClientLimits::default());
+        sim.platform().spawn().spawn(shard.run());
+        for id in [id(0), id(1)] {
+            shards.open(id, place(id), config()).await.unwrap();
+        }
+        let send = |partition| Box::pin(context.send(id(partition), batch([0]), Ack::Written));
+        let (first, mut parked, mut later) = (send(0).await.unwrap(), send(0), send(0));
+        waits(parked.as_mut());
+        first.await.unwrap();
+        send(1).await.unwrap().await.unwrap();
+        waits(later.as_mut());
+        assert_eq!(parked.await.unwrap().await.unwrap().base_offset, 1);
+        assert_eq!(later.await.unwrap().await.unwrap().base_offset, 2);
+    });
+}
+
+#[test]
+fn a_close_wakes_every_send_and_releases_its_capacity() {
+    let (shards, seats) =
+        Shards::new(1, &ShardLimits { appends_in_flight: 1, ..ShardLimits::default() });
+    let clients = [(); 2].map(|()| shards.client(&ClientLimits::default()));
+    let _stalled = clients[0].append(id(0), batch([0]), Ack::Written);
+    let mut producers = [0, 0, 1, 1].map(|client| clients[client].producer(id(0)));
+    let mut sends = producers.each_mut().map(|it| Box::pin(it.send(batch([0]), Ack::Written)));
+    let wakes = sends.each_mut().map(|send| waits(send.as_mut()));
+    drop(seats);
+    assert_eq!(wakes.map(|wakes| wakes.0.load(Ordering::Relaxed)), [1; 4]);
+    assert_eq!(clients[1].in_flight(), (0, 0));
+    for send in sends.into_iter().rev() {
+        assert!(matches!(Sim::new(1).run(send), Err(AppendError::Closed)));
+    }
 }

@@ -1,0 +1,80 @@
+//! Limits the bytes of the appends that are proposed and not yet acknowledged.
+
+use std::sync::Arc;
+
+use corelog::Watchdog;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+
+const BYTES_MAX: usize = 128 << 20;
+
+/// The budget of one run of a node. An append that is no longer polled loses its share.
+pub(crate) struct AppendBudget {
+    bytes: Arc<Semaphore>,
+    watchdog: Arc<Watchdog>,
+}
+
+impl AppendBudget {
+    pub(crate) fn new(runtime: Handle) -> AppendBudget {
+        let watchdog = Watchdog::new(move |watchdog| {
+            runtime.spawn(async move { watchdog.run(tokio::time::sleep).await });
+        });
+        AppendBudget { bytes: Arc::new(Semaphore::new(BYTES_MAX)), watchdog }
+    }
+
+    /// Waits, in order of arrival, until `len` bytes fit, and charges them while `append` runs. Returns
+    /// `None` if the budget closes before `append` has started.
+    pub(crate) async fn run<T>(&self, len: usize, append: impl Future<Output = T>) -> Option<T> {
+        let (len, bytes) = (len.min(BYTES_MAX) as u32, || Arc::clone(&self.bytes));
+        let permit = match bytes().try_acquire_many_owned(len) {
+            Ok(permit) => permit,
+            Err(_) => self.watchdog.acquire(|| bytes().acquire_many_owned(len)).await?.ok()?,
+        };
+        Some(self.watchdog.hold(permit, append).await)
+    }
+
+    /// Fails the appends that wait, and all later ones.
+    pub(crate) fn close(&self) {
+        self.bytes.close();
+        self.watchdog.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+    use std::pin::pin;
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use tokio::sync::oneshot;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn unpolled_appends_lose_their_share_and_can_still_complete() {
+        let (budget, (reply, response)) =
+            (AppendBudget::new(Handle::current()), oneshot::channel());
+        let mut in_flight = pin!(budget.run(BYTES_MAX, response));
+        let mut waiting = pin!(budget.run(BYTES_MAX, ready(2)));
+        assert_eq!(in_flight.as_mut().now_or_never(), None);
+        assert_eq!(waiting.as_mut().now_or_never(), None);
+        reply.send(1).unwrap();
+        let other = timeout(Duration::from_secs(60), budget.run(1, ready(3))).await;
+        assert_eq!(other, Ok(Some(3)));
+        assert_eq!((in_flight.await, waiting.await), (Some(Ok(1)), Some(2)));
+    }
+
+    #[tokio::test]
+    async fn a_small_append_waits_behind_a_large_one_until_the_budget_closes() {
+        let budget = AppendBudget::new(Handle::current());
+        let mut in_flight = pin!(budget.run(1, pending::<()>()));
+        let [mut large, mut small] = [BYTES_MAX, 1].map(|len| Box::pin(budget.run(len, ready(()))));
+        assert_eq!(in_flight.as_mut().now_or_never(), None);
+        assert_eq!((large.as_mut().now_or_never(), small.as_mut().now_or_never()), (None, None));
+        budget.close();
+        assert_eq!(small.now_or_never(), Some(None));
+        assert_eq!(in_flight.now_or_never(), None, "it may be stored, so it is not refused");
+    }
+}

@@ -1,0 +1,199 @@
+//! Takes capacity back from futures that their owners have stopped polling.
+//!
+//! A fair queue keeps capacity for its first waiter, so a waiter that is never polled again would block
+//! the rest. Only time distinguishes it from a waiter on a slow executor. The watchdog therefore owns
+//! whatever a waiter holds, and drops it if a wake-up is not followed by a poll within a grace period.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::mem;
+use std::pin::pin;
+use std::sync::{Arc, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use super::current::Waiter;
+use super::sync::{Mutex, MutexGuard};
+
+/// The interval between checks, and the first grace period.
+const TICK: Duration = Duration::from_millis(10);
+const GRACE_TICKS_MAX: u32 = 128;
+
+/// Watches the futures that wait for one budget. For Corelog's own crates; not a stable API.
+pub struct Watchdog {
+    state: Mutex<State>,
+    start: Box<dyn Fn(Arc<Watchdog>) + Send + Sync>,
+}
+
+#[derive(Default)]
+struct State {
+    entries: BTreeMap<u64, Entry>,
+    last_id: u64,
+    is_running: bool,
+    is_closed: bool,
+}
+
+struct Entry {
+    /// `None` from a wake-up until the next poll.
+    waiter: Option<Waiter>,
+    ticks_left: u32,
+    _held: Arc<dyn Send + Sync>,
+}
+
+impl Watchdog {
+    /// `start` is called, on any thread, whenever [`Watchdog::run`] must be spawned.
+    pub fn new(start: impl Fn(Arc<Watchdog>) + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Watchdog { state: Mutex::default(), start: Box::new(start) })
+    }
+
+    /// Awaits the future that `wait` returns, or gives `None` after a close. If the caller stops polling,
+    /// that future is dropped. The next poll starts another with twice the grace period, so that a slow
+    /// caller is not starved.
+    pub async fn acquire<F>(self: &Arc<Self>, mut wait: impl FnMut() -> F) -> Option<F::Output>
+    where
+        F: Future + Send + 'static,
+    {
+        let (mut output, mut grace) = (None, 1);
+        while output.is_none() && !self.lock().is_closed {
+            output = self.watch(Box::pin(wait()), grace, |wait, cx| wait.as_mut().poll(cx)).await;
+            grace = GRACE_TICKS_MAX.min(2 * grace);
+        }
+        output
+    }
+
+    /// Awaits `work` and then drops `permit`. It is dropped earlier if the caller stops polling.
+    pub async fn hold<T>(
+        self: &Arc<Self>,
+        permit: impl Send + 'static,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        match self.watch(permit, 1, |_, cx| work.as_mut().poll(cx)).await {
+            Some(output) => output,
+            None => work.await,
+        }
+    }
+
+    /// Calls `poll` until it is ready. Returns `None` if `held` was taken away first.
+    async fn watch<H: Send + 'static, T>(
+        self: &Arc<Self>,
+        held: H,
+        grace: u32,
+        mut poll: impl FnMut(&mut H, &mut Context<'_>) -> Poll<T>,
+    ) -> Option<T> {
+        // Only this future takes the lock.
+        let owned = Arc::new(std::sync::Mutex::new(held));
+        let held = Arc::downgrade(&owned);
+        let registration =
+            self.register(Entry { waiter: None, ticks_left: grace, _held: owned })?;
+        let waker = Waker::from(Arc::clone(&registration.0));
+        poll_fn(|cx| {
+            let Some(held) = held.upgrade().filter(|_| registration.renew(cx.waker(), grace))
+            else {
+                return Poll::Ready(None);
+            };
+            let mut held = held.lock().unwrap_or_else(PoisonError::into_inner);
+            poll(&mut held, &mut Context::from_waker(&waker)).map(Some)
+        })
+        .await
+    }
+
+    fn register(self: &Arc<Self>, entry: Entry) -> Option<Registration> {
+        let mut state = self.lock();
+        if state.is_closed {
+            return None;
+        }
+        state.last_id += 1;
+        let id = state.last_id;
+        state.entries.insert(id, entry);
+        Some(Registration(Arc::new(EntryWaker { watchdog: Arc::clone(self), id })))
+    }
+
+    /// Checks the futures at intervals, until none is waiting to be polled.
+    pub async fn run<F: Future<Output = ()>>(&self, sleep: impl Fn(Duration) -> F) {
+        loop {
+            sleep(TICK).await;
+            if !self.tick() {
+                return;
+            }
+        }
+    }
+
+    /// Drops what overdue futures hold. Returns whether another tick is needed.
+    fn tick(&self) -> bool {
+        let (mut state, mut overdue, mut others) = (self.lock(), Vec::new(), Vec::new());
+        for (id, entry) in state.entries.iter_mut().filter(|(_, entry)| entry.waiter.is_none()) {
+            match entry.ticks_left {
+                0 => overdue.push(*id),
+                _ => entry.ticks_left -= 1,
+            }
+        }
+        let overdue: Vec<_> = overdue.iter().filter_map(|id| state.entries.remove(id)).collect();
+        if !overdue.is_empty() {
+            // Waking the rest finds all unpolled futures in one more grace period, instead of one each.
+            others.extend(state.entries.values_mut().filter_map(|entry| entry.waiter.take()));
+        }
+        let is_running = state.entries.values().any(|entry| entry.waiter.is_none());
+        state.is_running = is_running;
+        drop(state);
+        drop(overdue);
+        others.into_iter().for_each(Waiter::wake);
+        is_running
+    }
+
+    /// Wakes every future and drops what it holds. [`Watchdog::acquire`] fails from now on.
+    pub fn close(&self) {
+        let mut state = self.lock();
+        state.is_closed = true;
+        let entries = mem::take(&mut state.entries);
+        drop(state);
+        entries.into_values().filter_map(|entry| entry.waiter).for_each(Waiter::wake);
+    }
+
+    /// No waker is called and no entry is dropped under this lock.
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Passes a wake-up on to the caller, and starts the grace period.
+struct EntryWaker {
+    watchdog: Arc<Watchdog>,
+    id: u64,
+}
+
+impl Wake for EntryWaker {
+    fn wake(self: Arc<Self>) {
+        let mut state = self.watchdog.lock();
+        let waiter = state.entries.get_mut(&self.id).and_then(|entry| entry.waiter.take());
+        let Some(waiter) = waiter else { return };
+        let was_running = mem::replace(&mut state.is_running, true);
+        drop(state);
+        waiter.wake();
+        if !was_running {
+            (self.watchdog.start)(Arc::clone(&self.watchdog));
+        }
+    }
+}
+
+/// Removes its entry when dropped.
+struct Registration(Arc<EntryWaker>);
+
+impl Registration {
+    /// Records a poll. Returns false if the entry is gone.
+    fn renew(&self, waker: &Waker, grace: u32) -> bool {
+        let mut waiter = Some(Waiter::new(waker.clone()));
+        let mut state = self.0.watchdog.lock();
+        let Some(entry) = state.entries.get_mut(&self.0.id) else { return false };
+        mem::swap(&mut entry.waiter, &mut waiter);
+        entry.ticks_left = grace;
+        true
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let entry = self.0.watchdog.lock().entries.remove(&self.0.id);
+        drop(entry);
+    }
+}
