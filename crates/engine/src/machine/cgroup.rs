@@ -201,7 +201,13 @@ impl V1<'_> {
 
     fn memory(&self) -> Option<Quota<u64>> {
         limit(&self.dirs("memory"), |dir| {
-            let bytes = read(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
+            let own: u64 = read(dir.join("memory.limit_in_bytes"))?.parse().ok()?;
+            // A container cannot see its parents' directories, but their limit shows here.
+            let stat = read(dir.join("memory.stat")).unwrap_or_default();
+            let inherited = stat
+                .lines()
+                .find_map(|line| line.strip_prefix("hierarchical_memory_limit ")?.parse().ok());
+            let bytes = own.min(inherited.unwrap_or(own));
             Some(if bytes >= V1_MEMORY_MAX { Quota::Max } else { Quota::At(bytes) })
         })
     }
@@ -309,6 +315,22 @@ mod tests {
             io: Some(vec!["blkio.throttle.write_bps_device 254:0 1000".into()]),
         };
         assert_eq!(Cgroup::read(&place.path().join("cgroup"), own), expected);
+    }
+
+    #[test]
+    fn version_1_inherits_the_memory_limit_of_a_hidden_parent() {
+        const UNLIMITED: &str = "9223372036854771712";
+        for (own, inherited, expected) in [
+            (UNLIMITED, "268435456", Quota::At(256 << 20)),
+            (UNLIMITED, UNLIMITED, Quota::Max),
+            ("4096", "invalid", Quota::At(4096)),
+        ] {
+            let stat = format!("rss 1\nhierarchical_memory_limit {inherited}\ntotal_rss 1\n");
+            let files = [("memory/memory.limit_in_bytes", own), ("memory/memory.stat", &stat)];
+            let place = tree("cgroup-parent", &files);
+            let seen = Cgroup::read(&place.path().join("cgroup"), "3:memory:/pod/0123\n");
+            assert_eq!(seen.memory_bytes, Some(expected));
+        }
     }
 
     #[test]
