@@ -18,6 +18,7 @@ use crate::auto_journal;
 use crate::backup;
 use crate::cluster::{self, Bound, ClusterError, ClusterOptions};
 use crate::credentials::{self, Gate, Hasher, PasswordFileError};
+use crate::data_location;
 use crate::health::Supervisor;
 use crate::limits::{ClientsMay, MemoryPlan, Trimmer};
 use crate::log::Events;
@@ -295,7 +296,7 @@ impl Broker {
         let builder = tier.iter().cloned().fold(config.builder(resources), EngineBuilder::tier);
         let builder =
             exporter.iter().map(Exporter::on_progress).fold(builder, EngineBuilder::on_progress);
-        let is_new = config.journal_on_demand.is_none() && auto_journal::is_new(&config.data);
+        let is_new = auto_journal::is_new(&config.data);
         let on_demand =
             config.journal_on_demand.unwrap_or(is_new || auto_journal::is_marked(&config.data));
         let open = || builder.journal_on_demand(on_demand).open();
@@ -303,7 +304,8 @@ impl Broker {
             private_dir::create_for(&config.data, private_dir::MODE, OpenError::Directory, open)
                 .map_err(StartError::Engine)?;
         exporter.iter().for_each(|exporter| exporter.recovered(engine.opened().partitions));
-        if is_new {
+        data_location::check(&config.data, is_new);
+        if is_new && config.journal_on_demand.is_none() {
             auto_journal::mark(&config.data);
         }
         let is_member = engine.client().catalog().applied().is_some();

@@ -28,6 +28,7 @@ mod clients;
 mod cluster;
 pub mod config;
 mod credentials;
+mod data_location;
 mod file_owner;
 mod health;
 mod limits;

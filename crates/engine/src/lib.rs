@@ -165,6 +165,8 @@ pub use data_dir::{durable, quarantine::Quarantine, replace_file, volumes};
 pub use error::any::{Error, Result};
 pub use limits::Limits;
 pub use runtime::Pinning;
+#[doc(hidden)]
+pub use runtime::file_system_name;
 pub use topic::{TopicConfig, TopicUpdate};
 
 pub use bytes::Bytes;

@@ -52,6 +52,9 @@ pub(crate) struct Events {
     password_ignored: Pace,
     scrape_failed: Pace,
     change_failed: Pace,
+    data_on_tmpfs: Pace,
+    data_inside_existing: Pace,
+    data_above_existing: Pace,
     limit_adjusted: Pace,
     memory_insufficient: Pace,
     consumer_blocks_retention: Pace,
@@ -213,6 +216,21 @@ impl Events {
 
     pub(crate) fn change_failed(&self, error: &dyn Display) {
         tell!(self, change_failed, ERROR, { error = %error, }, "catalog change failed");
+    }
+
+    pub(crate) fn data_on_tmpfs(&self, path: &Path) {
+        tell!(self, data_on_tmpfs, WARN, { path = %path.display(), },
+            "the data directory is on tmpfs, so a reboot or unmount loses all messages; set --data to a directory on a disk");
+    }
+
+    pub(crate) fn data_inside_existing(&self, path: &Path, existing: &Path) {
+        tell!(self, data_inside_existing, WARN, { path = %path.display(), existing = %existing.display(), },
+            "the data directory is inside an existing one, whose messages are not served; check --data");
+    }
+
+    pub(crate) fn data_above_existing(&self, path: &Path, existing: &Path) {
+        tell!(self, data_above_existing, WARN, { path = %path.display(), existing = %existing.display(), },
+            "the new data directory contains an existing one, whose messages are not served; check --data");
     }
 
     pub(crate) fn limit_adjusted(&self, change: &str) {

@@ -6,6 +6,7 @@ mod commands;
 mod configuration;
 #[cfg(target_arch = "x86_64")]
 mod copies;
+mod data_location;
 mod delivery;
 mod deployment;
 mod exposition;

@@ -1,4 +1,4 @@
-//! The broker on a file system without O_DIRECT.
+//! The broker on file systems in memory, which may lack O_DIRECT.
 
 use crate::launch::{broker, directory};
 
@@ -8,4 +8,12 @@ fn the_refusal_names_the_flag() {
     let launcher = broker("ram/data").dir(&dir).after("mkdir ram && mount -t ramfs none ram");
     let text = launcher.under(&["unshare", "-m"]).run().log;
     assert!(text.contains("pass --direct-io preferred") && !text.contains("DirectIo::"), "{text}");
+}
+
+#[test]
+fn tmpfs_causes_a_warning() {
+    let dir = directory();
+    let launcher = broker("ram/data").dir(&dir).after("mkdir ram && mount -t tmpfs none ram");
+    let log = launcher.flags("--direct-io preferred").under(&["unshare", "-m"]).start().terminate();
+    assert!(log.contains("data_on_tmpfs"), "{log}");
 }

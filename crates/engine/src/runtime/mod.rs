@@ -24,6 +24,7 @@ pub use choice::{Runtime, UnknownRuntime};
 pub use executor::placement::Pinning;
 pub use executor::uring::{Facts as UringFacts, URING_OPERATIONS, UringError};
 pub use fs::direct::{DirectIo, DirectIoError};
+pub use fs::file_system::file_system_name;
 pub use fs::sync_method::SyncMethod;
 pub use memory::huge_alloc::HugePageAlloc;
 pub use memory::pages::{PoolPages, SmallBecause};

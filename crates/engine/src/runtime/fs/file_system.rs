@@ -73,6 +73,11 @@ impl Kind {
     }
 }
 
+/// The name of the file system at `path`, such as `xfs`. This may block. For Corelog's own crates; not a stable API.
+pub fn file_system_name(path: &Path) -> String {
+    Kind::at(path).name()
+}
+
 /// One mounted file system.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::runtime) struct FileSystem {

@@ -1,0 +1,51 @@
+//! Warns if `--data` probably names the wrong directory.
+
+use std::collections::VecDeque;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::log::Events;
+
+/// Bounds of the search below a new data directory.
+const DEPTH_MAX: usize = 3;
+const ENTRIES_MAX: usize = 1000;
+
+/// Checks the existing directory `data`. `is_new` says that it held no data before this start.
+pub(crate) fn check(data: &Path, is_new: bool) {
+    let Ok(data) = data.canonicalize() else { return };
+    if corelog::file_system_name(&data) == "tmpfs" {
+        Events::default().data_on_tmpfs(&data);
+    }
+    // The outermost one, because a cluster's entry log is a data directory too.
+    if let Some(existing) = data.ancestors().skip(1).filter(|dir| is_data_directory(dir)).last() {
+        Events::default().data_inside_existing(&data, existing);
+    } else if is_new
+        && !corelog_cluster::is_member(&data)
+        && let Some(existing) = find_below(&data)
+    {
+        Events::default().data_above_existing(&data, &existing);
+    }
+}
+
+/// A backup has no lock file until it is opened.
+fn is_data_directory(dir: &Path) -> bool {
+    ["catalog.redb", "LOCK"].iter().all(|name| dir.join(name).is_file())
+}
+
+/// The nearest data directory below `root`. Unreadable directories are skipped.
+fn find_below(root: &Path) -> Option<PathBuf> {
+    let (mut queue, mut entries_left) = (VecDeque::from([(root.to_owned(), 1)]), ENTRIES_MAX);
+    while let Some((dir, depth)) = queue.pop_front() {
+        for entry in fs::read_dir(dir).into_iter().flatten().map_while(Result::ok) {
+            entries_left = entries_left.checked_sub(1)?;
+            let path = entry.path();
+            if is_data_directory(&path) && path.canonicalize().is_ok_and(|target| target != root) {
+                return Some(path);
+            }
+            if depth < DEPTH_MAX && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                queue.push_back((path, depth + 1));
+            }
+        }
+    }
+    None
+}

@@ -1,0 +1,42 @@
+//! Warnings about a `--data` that narrowly misses an existing data directory.
+
+use std::fs;
+use std::path::Path;
+
+use crate::launch::{broker, directory, program};
+
+/// The warnings about other data directories in one run on `data`, which is relative to `dir`.
+fn warnings(dir: &Path, data: &str) -> String {
+    let log = broker(data).dir(dir).start().terminate();
+    log.lines().filter(|line| line.contains("existing=")).collect()
+}
+
+#[test]
+fn a_parent_or_subdirectory_of_a_data_directory_causes_a_warning() {
+    let dir = directory();
+    assert_eq!(warnings(dir.path(), "var/lib/first"), "");
+    for (data, event) in
+        [("var/lib/first/streams", "data_inside_existing"), ("var", "data_above_existing")]
+    {
+        let line = warnings(dir.path(), data);
+        assert!(line.contains(event), "{data}: {line}");
+        let (_, existing) = line.split_once("existing=").unwrap();
+        assert!(
+            existing.contains("var/lib/first") && !existing.contains("first/streams"),
+            "{line}"
+        );
+    }
+    // As for a cluster's node, whose directory contains a second engine.
+    assert_eq!(warnings(dir.path(), "var"), "", "an established directory may contain others");
+}
+
+#[test]
+fn a_backup_a_sibling_and_a_link_to_itself_cause_no_warning() {
+    let dir = directory();
+    fs::create_dir(dir.path().join("second")).unwrap();
+    std::os::unix::fs::symlink(".", dir.path().join("second/link")).unwrap();
+    let first = broker("first").dir(&dir).start();
+    program().dir(&dir).flags("--data first --backup second/backup").run().success();
+    first.terminate();
+    assert_eq!(warnings(dir.path(), "second"), "");
+}
