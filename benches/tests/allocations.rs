@@ -21,6 +21,15 @@ const STEADY: u32 = 100;
 /// append does it every time.
 const WINDOWS: u32 = 12;
 
+/// The files of tasks that run on a timer, so that on a slow machine every window has them. Their
+/// allocations count only if there is one per append.
+const PERIODIC: [&str; 4] = [
+    "src/partition/checkpoint.rs:",
+    "src/partition/timed_sync.rs:",
+    "src/resources/scheduler/sync_timer.rs:",
+    "src/worker/removal.rs:",
+];
+
 /// A way to append, on a topic of its own.
 struct Case {
     what: &'static str,
@@ -94,11 +103,11 @@ fn ours(
 ) -> Result<BTreeMap<Blamed, u32>, Failed> {
     append(engine, interrupt, case, count, true)?;
     let traces = engine.on_shard(|_| async { Ok(traced(false)) })?;
-    // A timer stores a checkpoint once per second, so on a slow machine every window has one. Its
-    // allocations count only if there is one per append.
-    let (checkpoint, rest): (Vec<_>, Vec<_>) =
-        traces.iter().partition(|trace| trace.to_string().contains("src/partition/checkpoint.rs:"));
-    let mut ours = authors(&checkpoint);
+    let (periodic, rest): (Vec<_>, Vec<_>) = traces.iter().partition(|trace| {
+        let frames = trace.to_string();
+        PERIODIC.iter().any(|file| frames.contains(*file))
+    });
+    let mut ours = authors(&periodic);
     ours.retain(|_, allocations| *allocations >= count);
     ours.extend(authors(&rest));
     Ok(ours)

@@ -165,7 +165,8 @@ pub fn write_and_wait(
     fs::create_dir_all(dir)?;
     fs::write(dir.join("clock"), clock)?;
     let setup = if journal { JOURNALED } else { Setup::plain(1) };
-    let engine = setup.apply(super::judge::builder(dir)).open()?;
+    // Timed syncs would make the marks, and with them a seed's cases, depend on the machine's speed.
+    let engine = setup.apply(super::judge::builder(dir)).sync_interval(None).open()?;
     let client = engine.client();
     for (stream, topic, config) in topics() {
         crate::topics::create_topic(&client, stream, topic, config)?;

@@ -67,7 +67,8 @@ fn assert_calm(state: &str, scratch: &Scratch, commands: &[&str], dir: &str) {
 fn open(scratch: &Scratch, has_journal: bool) -> Engine {
     let dir = scratch.path().join(DATA);
     fs::create_dir_all(&dir).unwrap();
-    let builder = Engine::builder(dir).shards(1).journal_bytes(256 << 10);
+    // The state "unsynced" has to last while the commands run.
+    let builder = Engine::builder(dir).shards(1).sync_interval(None).journal_bytes(256 << 10);
     builder.journal_above(0).journal(has_journal).open().unwrap()
 }
 

@@ -140,7 +140,8 @@ fn only_visible_batches_use_the_journal_so_a_replay_undoes_no_truncation() {
 
 #[test]
 fn a_state_machine_leaves_durability_to_its_embedder() {
-    let (_engine, client) = open(builder(&fresh_dir("state_machine_acks"), 1).state_machine(true));
+    let dir = fresh_dir("state_machine_acks");
+    let (_engine, client) = open(builder(&dir, 1).state_machine(true).sync_interval(None));
     let flush_after = std::time::Duration::from_secs(60);
     create_topic(
         &client,

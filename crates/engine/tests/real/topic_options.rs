@@ -21,7 +21,8 @@ const OTHER: PartitionId = PartitionId::new(0, 1, 0);
 
 fn both(name: &str, plain: TopicConfig, other: TopicConfig) -> (Engine, Client, PathBuf) {
     let dir = fresh_dir(&format!("option_{name}"));
-    let engine = builder(&dir, 1).open().expect("a fresh directory opens");
+    // A timed sync would write the buffers that are expected to wait.
+    let engine = builder(&dir, 1).sync_interval(None).open().expect("a fresh directory opens");
     let client = engine.client();
     create_topic(&client, plain);
     create_topic(&client, other);

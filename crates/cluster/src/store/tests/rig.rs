@@ -165,6 +165,8 @@ impl Rig {
         let limits = Limits { registered_bytes: 64 << 10, ..Limits::default() };
         let builder =
             Engine::builder(dir.path()).shards(1).pin(false).huge_pages(false).limits(limits);
+        // What an image contains must not depend on how long the test has run.
+        let builder = builder.sync_interval(None);
         let engine = builder.state_machine(true).strict_directories(true).open().unwrap();
         let (options, cluster) = (options(dir.path()), dir.path().join(DIRECTORY));
         let record = Kept(fs::read(dir.path().join("record")).unwrap_or_default().into());

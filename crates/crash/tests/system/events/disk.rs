@@ -114,7 +114,7 @@ fn a_segment_that_cannot_be_made_is_told_and_made_later() {
 fn writes_that_are_slow_and_such_that_hang() {
     let mounted = mounted();
     let slow = Duration::from_millis(100);
-    let (engine, client) = with_topic(builder(&mounted.data).slow_io(slow));
+    let (engine, client) = with_topic(builder(&mounted.data).slow_io(slow).sync_interval(None));
     append(&client, 100, Ack::Written).expect("a healthy disk");
     mounted.disk.begin(&[Rule::new(Op::Write, Kind::Log, Answer::Slow(slow * 2))]);
     append(&client, 100, Ack::Written).expect("slowly");

@@ -228,7 +228,7 @@ fn what_hangs_holds_up_its_own_partition_only() {
 fn an_append_whose_sync_fails_is_not_acknowledged() {
     let mounted = mounted();
     let _watch = mounted.disk.watch(Duration::from_secs(60), "a sync that fails");
-    let engine = builder(&mounted.point).open().expect("a healthy disk");
+    let engine = builder(&mounted.point).sync_interval(None).open().expect("a healthy disk");
     let client = engine.client();
     create_topics(&client);
     let id = PartitionId::new(0, PLAIN, 0);
@@ -255,7 +255,9 @@ fn an_append_whose_sync_fails_is_not_acknowledged() {
 fn a_write_after_a_hung_one_never_blocks_the_shard() {
     let mounted = mounted();
     let _watch = mounted.disk.watch(Duration::from_secs(150), "writes after a hung one");
-    let engine = builder(&mounted.point).shards(1).limits(Limits::default()).open().unwrap();
+    // On FUSE, a sync would take the file's lock too.
+    let builder = builder(&mounted.point).sync_interval(None);
+    let engine = builder.shards(1).limits(Limits::default()).open().unwrap();
     let client = engine.client();
     let config = TopicConfig { partitions: 2, ..TopicConfig::default() };
     let stream = client.catalog().create_stream("s").wait().unwrap();
