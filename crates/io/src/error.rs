@@ -96,6 +96,11 @@ impl IoError {
         matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
+    /// True if the file system is read-only (EROFS), as ext4 and btrfs are after an error.
+    pub fn is_read_only(&self) -> bool {
+        self.source.kind() == io::ErrorKind::ReadOnlyFilesystem
+    }
+
     /// True if the process or the system has no descriptor left (EMFILE, ENFILE): nothing was
     /// attempted, and it works again once a file was closed.
     pub fn is_out_of_files(&self) -> bool {
@@ -110,9 +115,8 @@ impl IoError {
             _ if self.op == IoOp::Fetch => "check the object store",
             _ if self.is_out_of_files() => "raise the limit of open files (RLIMIT_NOFILE)",
             _ if self.is_full() => "free space",
-            io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
-                "give the process write access"
-            }
+            _ if self.is_read_only() => "check the file system, then mount it read-write",
+            io::ErrorKind::PermissionDenied => "give the process write access",
             io::ErrorKind::OutOfMemory => "free memory",
             _ => "check the disk",
         }
@@ -188,7 +192,7 @@ mod tests {
             (23, "raise the limit of open files (RLIMIT_NOFILE)"),
             (24, "raise the limit of open files (RLIMIT_NOFILE)"),
             (28, "free space"),
-            (30, "give the process write access"),
+            (30, "check the file system, then mount it read-write"),
             (122, "free space"),
         ] {
             let error = IoError::new(IoOp::Open, "a.log", io::Error::from_raw_os_error(errno));

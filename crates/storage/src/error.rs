@@ -31,6 +31,9 @@ impl Fault {
     fn advising(&self, advice: &str) -> String {
         match self.condition.remedy() {
             Remedy::Operator => self.error.to_string(),
+            _ if self.error.is_read_only() => {
+                format!("{advice}: {self}; first {}", self.error.remedy())
+            }
             Remedy::Reopen | Remedy::Retry => format!("{advice}: {self}"),
         }
     }

@@ -42,6 +42,12 @@ impl Mounted {
         run(Command::new("xfs_io").args(["-x", "-c", "shutdown"]).arg(&self.mounts[0].0));
     }
 
+    /// Aborts the journal of the ext4 on the loop device. It is then read-only, as after an error, until
+    /// [`Mounted::remount`].
+    pub fn abort(&self) {
+        run(Command::new("mount").args(["-o", "remount,abort"]).arg(&self.mounts[0].0));
+    }
+
     /// The reads, writes and flushes that the loop device has completed.
     pub fn requests(&self) -> [u64; 3] {
         let name = self.device.as_ref().expect("there is a loop device").replace("/dev/", "");

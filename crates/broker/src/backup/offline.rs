@@ -78,14 +78,15 @@ fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cau
     let closed = engine.close_blocking();
     let report = outcome.map_err(Cause::Failed)?;
     match closed {
-        Err(error) if !is_disk_full(&error) => Err(Cause::Close(error)),
+        Err(error) if !is_disk_unwritable(&error) => Err(Cause::Close(error)),
         _ => Ok(report),
     }
 }
 
-/// True if only a lack of space prevented a clean close. Nothing was appended, so nothing is lost.
-fn is_disk_full(error: &CloseError) -> bool {
+/// True if only a full or read-only disk prevented a clean close. Nothing was appended, so nothing is lost.
+fn is_disk_unwritable(error: &CloseError) -> bool {
     let CloseError::Incomplete { partitions, shards, .. } = error else { return false };
     let mut causes = partitions.iter().map(|(_, why)| why.source()?.downcast_ref::<IoError>());
-    shards.is_empty() && causes.all(|cause| cause.is_some_and(IoError::is_full))
+    shards.is_empty()
+        && causes.all(|cause| cause.is_some_and(|it| it.is_full() || it.is_read_only()))
 }

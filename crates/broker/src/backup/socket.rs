@@ -1,7 +1,8 @@
 //! The control socket: its address, and one request and reply per connection.
 //!
 //! It is a file in the data directory. An abstract socket would not reach a broker in another network
-//! namespace, such as a container, and any local user could take its name first.
+//! namespace, such as a container, and any local user could take its name first. One is used only where
+//! the file system is read-only, and a command then checks who listens on it.
 //!
 //! A request is `backup` or `self-contained`, NUL, an absolute path, NUL. The reply is `error TEXT` or
 //! `ok PARTITIONS LINKED COPIED`, and a line feed. `DOWNLOADED OMITTED_MESSAGES OMITTED_BYTES` follow
@@ -13,13 +14,15 @@ use std::fs;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::Shutdown;
 use std::os::fd::AsRawFd;
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rustix::fs::{Mode, OFlags};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 use super::{BackupReport, Cause, Request, failed};
 use crate::losses::service as losses;
@@ -47,8 +50,22 @@ fn at<T>(data: &Path, with: impl FnOnce(&SocketAddr) -> io::Result<T>) -> io::Re
     with(&SocketAddr::from_pathname(format!("/proc/self/fd/{}/{NAME}", dir.as_raw_fd()))?)
 }
 
-/// The caller holds the data directory's lock, so a socket that exists is stale.
+/// The name of the abstract socket for `data`.
+fn abstract_name(data: &Path) -> io::Result<String> {
+    fs::metadata(data).map(|dir| format!("corelog/{}/{}", dir.dev(), dir.ino()))
+}
+
 pub(super) fn bind(data: &Path) -> io::Result<UnixListener> {
+    match bind_file(data) {
+        Err(error) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
+            UnixListener::bind_addr(&SocketAddr::from_abstract_name(abstract_name(data)?)?)
+        }
+        bound => bound,
+    }
+}
+
+/// The caller holds the data directory's lock, so a socket that exists is stale.
+fn bind_file(data: &Path) -> io::Result<UnixListener> {
     let path = data.join(NAME);
     if fs::symlink_metadata(&path).is_ok_and(|found| found.file_type().is_socket()) {
         fs::remove_file(&path)?;
@@ -62,10 +79,29 @@ pub(super) fn bind(data: &Path) -> io::Result<UnixListener> {
 /// `None` if no broker listens.
 pub(crate) fn connect(data: &Path) -> Result<Option<UnixStream>, Cause> {
     at(data, UnixStream::connect_addr).map(Some).or_else(|error| match error.kind() {
-        ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => Ok(None),
+        ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::ConnectionRefused => {
+            Ok(connect_abstract(data).ok())
+        }
         ErrorKind::PermissionDenied => Err(Cause::Permission(data.to_owned())),
         _ => Err(failed("connect to", &data.join(NAME))(error)),
     })
+}
+
+/// Connects to the abstract socket, if it belongs to root or to the owner of the catalog.
+fn connect_abstract(data: &Path) -> io::Result<UnixStream> {
+    // Non-blocking, so that another user's listener with a full queue cannot delay the command.
+    let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
+    let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
+    let address = SocketAddrUnix::new_abstract_name(abstract_name(data)?.as_bytes())?;
+    rustix::net::connect(&socket, &address)?;
+    let broker = UnixStream::from(socket);
+    broker.set_nonblocking(false)?;
+    let trusted = [0, fs::metadata(data.join("catalog.redb"))?.uid()];
+    if trusted.contains(&uid_of(&broker)?) {
+        Ok(broker)
+    } else {
+        Err(ErrorKind::PermissionDenied.into())
+    }
 }
 
 /// Sends `request` and waits for the reply. `None` if the broker stops first.

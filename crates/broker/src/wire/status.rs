@@ -191,7 +191,8 @@ fn lacks_space(reason: &FailureReason) -> bool {
 /// A poll that was not served.
 pub(crate) fn of_poll(error: &PollError) -> Status {
     match error {
-        PollError::Busy => Status::NOT_ACCEPTED,
+        // A partition is closed briefly during each reopening, and such a poll commits nothing.
+        PollError::Busy | PollError::Storage(storage::PollError::Closed) => Status::NOT_ACCEPTED,
         // Its auto-commit may be stored.
         PollError::Closed => Status::NOT_DONE,
         PollError::UnknownPartition(_) => Status::PARTITION_NOT_FOUND,

@@ -6,6 +6,7 @@ mod connections;
 mod direct_io;
 mod full_disk;
 mod matrix;
+mod read_only;
 #[path = "../support/mod.rs"]
 mod support;
 

@@ -7,15 +7,16 @@
 //! and in the kernel's cache, is unknown, and a sync that succeeds later says nothing about it. All
 //! rows are written anew beside it, from memory, and take its place before the next change.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use corelog_io::{IoError, IoOp};
+use redb::backends::InMemoryBackend;
 use redb::{
-    Builder, Database, Durability, ReadableDatabase, ReadableTable, TableDefinition, TableError,
-    WriteTransaction,
+    Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend,
+    TableDefinition, TableError, WriteTransaction,
 };
 
 use super::record::{GroupRecord, PartitionRecord, StreamRecord, TopicRecord};
@@ -72,6 +73,8 @@ const META_NEXT_INCARNATION: &str = "next_incarnation";
 pub(crate) struct Store {
     /// `None` since a change failed: the file is to be written anew.
     database: RefCell<Option<Database>>,
+    /// The file was read-only, so `database` is a copy in memory. A change must write the file anew.
+    is_copy: Cell<bool>,
     path: PathBuf,
     events: Events,
 }
@@ -88,14 +91,19 @@ impl Store {
             }
             Err(error) => return Err(IoError::new(IoOp::Open, path, error).into()),
         }
+        let is_copy = Cell::new(false);
         let database = open(path).or_else(|error| match error {
+            CatalogError::Io(error) if error.is_read_only() => {
+                is_copy.set(true);
+                open_copy(path)
+            }
             CatalogError::Io(error) if error.is_full() => {
                 headroom::release(path);
                 open(path)
             }
             error => Err(error),
         })?;
-        let store = Store { database: RefCell::new(None), path: path.to_owned(), events };
+        let store = Store { database: RefCell::new(None), is_copy, path: path.to_owned(), events };
         store.check_version(&database)?;
         store.database.replace(Some(database));
         headroom::keep(path);
@@ -227,7 +235,7 @@ impl Store {
             headroom::release(&self.path);
         }
         // Put back only when all is well: a panic leaves nothing that is half done behind either.
-        let database = match self.database.take() {
+        let database = match self.database.take().filter(|_| !self.is_copy.take()) {
             Some(database) => database,
             None => self.renewed(&all())?,
         };
@@ -384,6 +392,16 @@ fn open(path: &Path) -> Result<Database, CatalogError> {
     // The check reads all of it. Without it, a file that was changed by someone else is trusted,
     // and the store may panic over it later.
     let opened = builder().set_check_integrity_on_open(true).open(path);
+    opened.map_err(|error| failed(path, error))
+}
+
+/// Opens a copy in memory. redb's read-only mode would refuse a file that was not closed cleanly.
+fn open_copy(path: &Path) -> Result<Database, CatalogError> {
+    let bytes = fs::read(path).map_err(|source| IoError::new(IoOp::Read, path, source))?;
+    let memory = InMemoryBackend::new();
+    let copied = memory.set_len(bytes.len() as u64).and_then(|()| memory.write(0, &bytes));
+    copied.map_err(|why| IoError::other(IoOp::Read, path, why))?;
+    let opened = builder().set_check_integrity_on_open(true).create_with_backend(memory);
     opened.map_err(|error| failed(path, error))
 }
 

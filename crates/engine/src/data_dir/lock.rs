@@ -11,10 +11,10 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use corelog_io::{IoError, IoOp};
+use corelog_io::{IoError, IoOp, found};
 use rustix::fs::{FlockOperation, OFlags, flock};
 
-use crate::data_dir::{DataDir, is_full};
+use crate::data_dir::{DataDir, is_full, is_read_only};
 
 /// A process id has at most 10 digits; more than this is not read from a lock file.
 const PID_BYTES_MAX: u64 = 32;
@@ -22,7 +22,8 @@ const PID_BYTES_MAX: u64 = 32;
 /// Held while an engine has the data directory open.
 #[derive(Debug)]
 pub(crate) struct DirLock {
-    file: File,
+    /// `None` if a read-only directory has no `LOCK`, as in a backup.
+    file: Option<File>,
     dir: File,
 }
 
@@ -49,6 +50,11 @@ pub enum LockError {
 impl DirLock {
     /// Locks `dir`; fails at once where it is locked.
     pub(crate) fn take(dir: &DataDir) -> Result<DirLock, LockError> {
+        DirLock::take_with(dir, true)
+    }
+
+    /// As [`DirLock::take`]. Unless the caller `must_write`, an existing data directory may be read-only.
+    pub(crate) fn take_with(dir: &DataDir, must_write: bool) -> Result<DirLock, LockError> {
         let flags = (OFlags::DIRECTORY | OFlags::CLOEXEC).bits() as i32;
         let root = dir.root();
         let opened = OpenOptions::new().read(true).custom_flags(flags).open(root);
@@ -57,12 +63,20 @@ impl DirLock {
         if !lock(&directory, root)? {
             return Err(LockError::Held { dir: root.to_owned(), pid: holder(&path) });
         }
-        let file = open_lock_file(&path)?;
-        if !lock(&file, &path)? {
+        let (file, is_writable) = match open_lock_file(&path, true) {
+            Err(error) if error.is_read_only() && !must_write && is_read_only(root) => {
+                (found(open_lock_file(&path, false))?, false)
+            }
+            opened => (Some(opened?), true),
+        };
+        if let Some(file) = &file
+            && !lock(file, &path)?
+        {
             return Err(LockError::Held { dir: root.to_owned(), pid: holder(&path) });
         }
         // The process id only improves an error message; a full disk must still open.
-        if let Err(source) = sign(&file)
+        if is_writable
+            && let Some(Err(source)) = file.as_ref().map(sign)
             && !is_full(&source)
         {
             return Err(IoError::new(IoOp::Write, &path, source).into());
@@ -75,17 +89,17 @@ impl Drop for DirLock {
     /// Unlocks by hand, `LOCK` first: a child of this process has copies of the descriptors until it
     /// runs another program, for ever where it never does, and closing ours would keep the lock.
     fn drop(&mut self) {
-        for file in [&self.file, &self.dir] {
+        for file in self.file.iter().chain([&self.dir]) {
             // Nobody can use the error; the descriptor goes all the same.
             let _ = flock(file, FlockOperation::Unlock);
         }
     }
 }
 
-fn open_lock_file(path: &Path) -> Result<File, IoError> {
+fn open_lock_file(path: &Path, write: bool) -> Result<File, IoError> {
     let flags = (OFlags::NOFOLLOW | OFlags::CLOEXEC).bits() as i32;
     let mut how = OpenOptions::new();
-    how.read(true).write(true).create(true).truncate(false).mode(0o644).custom_flags(flags);
+    how.read(true).write(write).create(write).truncate(false).mode(0o644).custom_flags(flags);
     how.open(path).map_err(|source| IoError::new(IoOp::Open, path, source))
 }
 
@@ -145,7 +159,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let lock = locked(dir.path()).unwrap();
         // As after a fork: second descriptors of the same open file descriptions.
-        let inherited = [lock.file.try_clone().unwrap(), lock.dir.try_clone().unwrap()];
+        let inherited =
+            [lock.file.as_ref().unwrap().try_clone().unwrap(), lock.dir.try_clone().unwrap()];
         assert!(locked(dir.path()).is_err());
         drop(lock);
         locked(dir.path()).unwrap();

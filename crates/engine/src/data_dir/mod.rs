@@ -28,6 +28,8 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
+pub(crate) const CATALOG_FILE: &str = "catalog.redb";
+
 /// What a partition's directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Contents {
@@ -71,7 +73,7 @@ impl DataDir {
     }
 
     pub(crate) fn catalog(&self) -> PathBuf {
-        self.root.join("catalog.redb")
+        self.root.join(CATALOG_FILE)
     }
 
     /// When the catalog was last written. Every start, change and clean stop writes it.
@@ -163,6 +165,14 @@ pub fn replace_file(path: &Path, temporary: &str, bytes: &[u8], mode: u32) -> io
 /// True for a full disk or an exhausted quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+/// True if the data directory `root` has a catalog, on a read-only file system. The mount flags do not show that:
+/// after an error, ext4 refuses writes but may remain mounted read-write.
+pub(crate) fn is_read_only(root: &Path) -> bool {
+    let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+    let opened = File::options().write(true).custom_flags(flags).open(root.join(CATALOG_FILE));
+    opened.is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem)
 }
 
 /// The first `max` bytes of a regular file; empty if it does not exist.

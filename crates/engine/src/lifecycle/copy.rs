@@ -156,7 +156,8 @@ impl<'a> Copier<'a> {
     ) -> Result<u64, IoError> {
         let open = |flags| File::options().read(true).custom_flags(flags).open(path);
         let file = open(libc::O_DIRECT).or_else(|_| open(libc::O_NONBLOCK));
-        let file = file.map_err(failed(IoOp::Open, path))?;
+        let mut file = file.map_err(failed(IoOp::Open, path))?;
+        let mut may_fall_back = true;
         let aligned = self.buffer.as_ptr().align_offset(BLOCK);
         let mut at = 0;
         while at < len {
@@ -167,6 +168,14 @@ impl<'a> Copier<'a> {
             let chunk = &mut self.buffer[aligned..][..wanted.next_multiple_of(BLOCK)];
             let got = match file.read_at(chunk, at) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                // A direct read first writes dirty pages back, which a failed file system refuses.
+                Err(error)
+                    if error.kind() == io::ErrorKind::ReadOnlyFilesystem && may_fall_back =>
+                {
+                    file = open(libc::O_NONBLOCK).map_err(failed(IoOp::Open, path))?;
+                    may_fall_back = false;
+                    continue;
+                }
                 got => got.map_err(|error| failed(IoOp::Read, path)(error).at(at))?.min(wanted),
             };
             take(&chunk[..got])?;

@@ -233,8 +233,13 @@ impl Opener {
                 self.events.partition_lost(&dir);
             }
             report.ignored.iter().for_each(|name| self.events.file_ignored(&dir.join(name)));
-            self.known().uncreated.remove(&entry.incarnation);
-            self.known().made.extend(Some(entry.incarnation).filter(|life| model.is_unmade(*life)));
+            // On a read-only file system, a new partition is served without a directory.
+            if !report.created || report.replay_errno != Some(libc::EROFS) {
+                self.known().uncreated.remove(&entry.incarnation);
+                self.known()
+                    .made
+                    .extend(Some(entry.incarnation).filter(|life| model.is_unmade(*life)));
+            }
             // A crash may have kept it from hearing of the last change.
             self.tell(model, id, &self.with_newer_groups(entry, report));
         }
@@ -315,6 +320,11 @@ pub(crate) fn other_incarnation(result: &Result<OpenReport, ControlError>) -> Op
 /// True if the disk refused the opening.
 pub(super) fn is_io_error(result: &Result<OpenReport, ControlError>) -> bool {
     matches!(open_error(result), Some(OpenError::Io(_)))
+}
+
+/// True if the opening failed for lack of space.
+pub(super) fn lacks_space(result: &Result<OpenReport, ControlError>) -> bool {
+    matches!(open_error(result), Some(OpenError::Io(error)) if error.is_full())
 }
 
 /// Waits for `call`; one that a full mailbox refused on its way is made again.

@@ -7,10 +7,13 @@ use std::process::Command;
 
 use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{ChangeError, OffsetError};
-use corelog::{Ack, Poll, TopicConfig};
+use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
 use corelog_testkit::small_disk::{self, refuse_writes};
 
-use crate::support::{P, batch, builder, fresh_dir, names, partition_dir, reopened, with_topic};
+use crate::support::{
+    P, Sent, assert_same, batch, builder, create_topic, fresh_dir, names, partition_dir, poll_all,
+    reopened, with_topic,
+};
 
 const CONSUMER: ConsumerKey = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
 
@@ -41,17 +44,103 @@ impl Drop for ReadOnly {
 }
 
 #[test]
-fn a_read_only_directory_is_refused_and_opens_when_it_is_writable_again() {
+fn a_read_only_directory_is_served_and_takes_changes_when_it_is_writable_again() {
     let dir = fresh_dir("read_only");
     let (engine, client) = with_topic(&dir, 1, TopicConfig::default());
     client.append_blocking(P, batch(1, 1, 1), Ack::Durable).expect("it fits");
     engine.close_blocking().expect("nothing is wrong");
-    let mounted = ReadOnly::mount(dir.clone());
-    let text = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
-    assert!(text.contains(dir.to_str().unwrap()), "{text}");
-    assert!(text.contains("Read-only file system"), "{text}");
-    drop(mounted);
-    reopened(&dir, 1).0.close_blocking().expect("nothing is wrong");
+    // A backup has no lock file either.
+    fs::remove_file(dir.join("LOCK")).unwrap();
+    fs::create_dir(dir.join("empty")).unwrap();
+    let _mounted = ReadOnly::mount(dir.clone());
+    for refused in [builder(&dir.join("empty"), 1), builder(&dir, 1).state_machine(true)] {
+        let text = refused.open().map(drop).unwrap_err().to_string();
+        assert!(text.contains(dir.to_str().unwrap()), "{text}");
+        assert!(text.contains("Read-only file system"), "{text}");
+    }
+    let engine = builder(&dir, 1).open().unwrap();
+    let client = engine.client();
+    let second = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
+    assert!(second.contains("another engine"), "{second}");
+    for text in [
+        client.append_blocking(P, batch(2, 1, 1), Ack::Appended).unwrap_err().to_string(),
+        client.reopen_partition_blocking(P).unwrap_err().to_string(),
+    ] {
+        assert!(text.contains("mount it read-write"), "{text}");
+    }
+    client.catalog().delete_topic(0, 0).wait().unwrap_err();
+    assert_eq!(client.poll_blocking(P, Poll::first()).unwrap().messages(), 1);
+
+    small_disk::run(Command::new("mount").args(["-o", "remount,bind,rw"]).arg(&dir));
+    client.reopen_partition_blocking(P).unwrap();
+    client.append_blocking(P, batch(2, 1, 1), Ack::Durable).unwrap();
+    client.catalog().create_stream("later").wait().unwrap();
+    engine.close_blocking().unwrap();
+    let (_engine, client) = reopened(&dir, 1);
+    assert!(client.catalog().stream("later").is_some());
+    assert_eq!(client.poll_blocking(P, Poll::first()).unwrap().messages(), 2);
+}
+
+/// The stored mark is before every batch, and with the journal the second partition has no directory.
+#[test]
+fn an_aborted_ext4_is_polled_and_backed_up_after_a_reopening_and_a_restart() {
+    for (journal, enforce_fsync) in [(false, false), (false, true), (true, false), (true, true)] {
+        println!("journal {journal}, enforce_fsync {enforce_fsync}");
+        let dir = fresh_dir(&format!("aborted_{journal}_{enforce_fsync}"));
+        let (disk, mounted) = small_disk::ext4(&dir, 32);
+        let data = disk.join("data");
+        let open = || match journal {
+            true => builder(&data, 1).journal(true).journal_bytes(1 << 20).journal_above(0).open(),
+            false => builder(&data, 1).open(),
+        };
+        let engine = open().unwrap();
+        let client = engine.client();
+        create_topic(
+            &client,
+            TopicConfig { partitions: 2, enforce_fsync, ..TopicConfig::default() },
+        );
+        assert!(client.poll_blocking(P, Poll::first()).unwrap().is_empty());
+        let manifest = partition_dir(&data, P).join("manifest");
+        refuse_writes(&manifest, true);
+        let append = |tag| {
+            let bytes = batch(tag, 1, 100);
+            client
+                .append_blocking(P, bytes.clone(), Ack::Durable)
+                .map(|appended| Sent { bytes, appended })
+        };
+        let sent: Vec<_> = (0..5).map(|tag| append(tag).unwrap()).collect();
+        refuse_writes(&manifest, false);
+        small_disk::run(Command::new("sync").arg("-f").arg(&disk));
+        mounted.abort();
+        assert!(append(5).is_err());
+        let check = |client: &Client| {
+            assert_same(P, &sent, &poll_all(client, P, 0, 1 << 20));
+            assert!(
+                client.poll_blocking(PartitionId::new(0, 0, 1), Poll::first()).unwrap().is_empty()
+            );
+        };
+        let check_with_backup = |client: &Client, name: &str| {
+            check(client);
+            client.backup(dir.join(name)).wait().unwrap();
+            let (_copy, client) = reopened(&dir.join(name), 1);
+            check(&client);
+        };
+        client.reopen_partition_blocking(P).unwrap_err();
+        check_with_backup(&client, "reopened");
+        drop((client, engine));
+
+        let engine = open().unwrap();
+        check_with_backup(&engine.client(), "restarted");
+        engine.client().reopen_partition_blocking(P).unwrap_err();
+        check_with_backup(&engine.client(), "reopened again");
+        drop(engine);
+
+        mounted.remount();
+        let engine = open().unwrap();
+        check(&engine.client());
+        engine.client().append_blocking(P, batch(6, 1, 100), Ack::Durable).unwrap();
+        engine.close_blocking().unwrap();
+    }
 }
 
 /// A purge that is in the catalog and fails at the directory says so; nothing of the old log is

@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use corelog_format::index_file_name;
 use corelog_format::tier::RemoteManifest;
-use corelog_io::{Disk, IoError, Open, Platform};
+use corelog_format::{index_file_name, segment_file_name};
+use corelog_io::{Disk, File, IoError, Open, Platform};
 
 use super::{PartitionDir, copy, manifest};
 use crate::config::Place;
@@ -35,6 +35,28 @@ impl<'a, P: Platform> DirReader<'a, P> {
     /// Locks a segment. The file is writable only because the executor and the appender inherit it with the lock.
     pub(crate) async fn lock(&self, segment: u64, dsync: bool) -> Result<FileOf<P>, IoError> {
         self.dir.lock_segment(segment, dsync).await
+    }
+
+    /// Locks a segment on a read-only file system.
+    pub(crate) async fn lock_read_only(&self, segment: u64) -> Result<FileOf<P>, IoError> {
+        let path = self.dir.path(&segment_file_name(segment));
+        self.dir.shared.open(&path, Open { lock: true, ..Open::default() }).await
+    }
+
+    /// True if `error` says that the file system is read-only, and the manifest cannot be opened for writing either.
+    /// A single refused write does not show that.
+    pub(crate) async fn confirms_read_only(&self, error: &IoError) -> bool {
+        if !error.is_read_only() {
+            return false;
+        }
+        let how = Open { dsync: false, ..manifest::WRITE };
+        match self.dir.shared.open(&self.dir.path(manifest::MANIFEST_FILE), how).await {
+            Ok(file) => {
+                let _ = file.close().await;
+                false
+            }
+            Err(error) => error.is_read_only() || error.is_not_found(),
+        }
     }
 
     pub(crate) async fn manifest(&self) -> Result<manifest::Found, OpenError> {

@@ -88,8 +88,13 @@ pub(super) async fn read<P: Platform>(
     let absent = Recovered { is_absent: true, ..Recovered::default() };
     // The lock waits out the writes of a process that was killed.
     let how = Open { write: true, lock: true, ..Open::default() };
-    let Some(file) = found(shared.open(path, how).await)? else { return Ok(absent) };
-    let recovered = read_open(shared, &file, path).await;
+    let mut opened = shared.open(path, how).await;
+    let is_read_only = opened.as_ref().is_err_and(IoError::is_read_only);
+    if is_read_only {
+        opened = shared.open(path, Open { write: false, ..how }).await;
+    }
+    let Some(file) = found(opened)? else { return Ok(absent) };
+    let recovered = read_open(shared, &file, path, is_read_only).await;
     file.close().await?;
     Ok(recovered?.unwrap_or(absent))
 }
@@ -98,6 +103,7 @@ async fn read_open<P: Platform>(
     shared: &Shared<P>,
     file: &FileOf<P>,
     path: &Path,
+    is_read_only: bool,
 ) -> Result<Option<Recovered>, OpenError> {
     let len = file.len().await?;
     let head_len = JOURNAL_RING_AT.min(len) as usize;
@@ -129,7 +135,7 @@ async fn read_open<P: Platform>(
         recovered.lost_below = last.end;
     }
     // A failure only matters to a partition that cannot be drained either.
-    let is_synced = secure(shared, file, path, &head, &scan, &ring).await.is_ok();
+    let is_synced = !is_read_only && secure(shared, file, path, &head, &scan, &ring).await.is_ok();
     let ring = Bytes::from(ring);
     for record in scan.records {
         // After a loss a gap may be part of it, so its offsets have to stay taken.

@@ -69,7 +69,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         if let Some((new, old)) = new.tiering.as_ref().zip(inner.tiering.as_ref()) {
             new.inherit(old);
         }
-        new.is_durable_end_unknown.update(|it| it && inner.is_durable_end_unknown.get());
+        // No flush succeeds on a read-only file system, so a backup takes everything that polls serve.
+        let serves_unsynced = !new.config.enforce_fsync
+            && partition.fault().is_some_and(|it| it.error.is_read_only());
+        new.is_durable_end_unknown
+            .update(|it| it && (serves_unsynced || inner.is_durable_end_unknown.get()));
         partition.set_policy(inner.policy.get());
         new.view.visible.set(inner.view.visible.get());
         new.view.visible_start.set(inner.view.visible_start.get());

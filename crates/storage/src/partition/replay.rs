@@ -87,7 +87,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     ) -> Result<Self, OpenError> {
         let Plan { runs, end, mut copies, strays, tear, lost, floor_us } = plan;
         let dir = PartitionDir::new(shared.clone(), place.clone().into());
+        let is_read_only = opened.is_read_only();
         match keep_batches(&dir, &config, &strays, tear, report).await {
+            // The journal keeps them until a replay succeeds.
+            Err(_) if is_read_only => {}
             Err(OpenError::Io(error)) if error.is_full() => opened.fault = Some(error),
             kept => kept?,
         }
@@ -136,7 +139,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let reached = match drained {
                 _ if run_end != end => None,
                 Ok(()) => Some(Reached::all(end)),
-                Err(_) => journal.secure(place.incarnation).await,
+                // A read-only journal of an earlier run cannot be synced, and is served as it was found.
+                Err(_) => journal
+                    .secure(place.incarnation)
+                    .await
+                    .or(is_read_only.then(|| Reached::all(end))),
             };
             if let Some(mut reached) = reached {
                 reached.durable = reached.durable.min(anchored);

@@ -22,6 +22,7 @@ pub use report::{OpenDamage, OpenReport};
 pub(crate) use survey::Records;
 pub(crate) use survey::bucket::published;
 
+use std::io::ErrorKind;
 use std::rc::Rc;
 
 use corelog_format::{JournalTear, Mark};
@@ -62,6 +63,11 @@ pub(crate) struct Opened<P: Platform> {
 }
 
 impl<P: Platform> Opened<P> {
+    /// True if recovery changed nothing, because the file system is read-only.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.unsynced_from.is_some() && self.fault.as_ref().is_some_and(IoError::is_read_only)
+    }
+
     /// Releases the active segment's lock, before the log is changed or recovered again.
     pub(crate) async fn close_file(&mut self) -> Result<(), IoError> {
         close_last(self.file.take()).await
@@ -101,6 +107,12 @@ pub(crate) async fn open<P: Platform>(
         match round(&mut context, survey, &mut executor).await {
             Ok(Some(mut opened)) => {
                 opened.fault = fault.or(opened.fault);
+                if context.space == Space::ReadOnly {
+                    // If the durable end is unknown, any valid batch may have been acknowledged and is served.
+                    opened.unsynced_from.get_or_insert(opened.end);
+                    report.replay_errno =
+                        opened.fault.as_ref().and_then(|error| error.source.raw_os_error());
+                }
                 (report.read_only, report.unsynced) =
                     (opened.fault.is_some(), opened.unsynced_from.is_some());
                 let is_writable = opened.file.is_some() && !report.unsynced;
@@ -109,6 +121,12 @@ pub(crate) async fn open<P: Platform>(
             }
             Ok(None) => {}
             Err(OpenError::Io(error)) if error.is_full() && context.lower_space() => {
+                fault = Some(error)
+            }
+            Err(OpenError::Io(error))
+                if Box::pin(DirReader::new(&dir).confirms_read_only(&error)).await
+                    && context.stop_writing() =>
+            {
                 fault = Some(error)
             }
             Err(error) => return Err(error),
@@ -133,7 +151,12 @@ async fn round<P: Platform>(
         survey.read_tears(dir).await?;
     }
     let steps = plan::directory::prepare(context, &mut survey, executor.report);
-    executor.run(steps).await?;
+    let is_read_only = context.space == Space::ReadOnly;
+    let needs_write =
+        || IoError::new(IoOp::Write, &dir.place.dir, ErrorKind::ReadOnlyFilesystem.into());
+    if !is_read_only {
+        executor.run(steps).await?;
+    }
     let mut continued = Walked::default();
     let (steps, outcome) = if survey.is_new {
         plan::end::create(&survey, executor.report)
@@ -142,6 +165,9 @@ async fn round<P: Platform>(
         executor.active = file.map(|file| (walked.end.segment, file));
         executor.report.bytes_read += walked.bytes_read;
         if let Some(steps) = plan::end::restore(context, &walked) {
+            if is_read_only {
+                return Err(needs_write().into());
+            }
             executor.run(steps).await?;
             context.progress.restored = Some(walked.end.next_offset);
             return Ok(None);
@@ -152,7 +178,13 @@ async fn round<P: Platform>(
         }
         planned
     };
-    executor.run(steps).await?;
+    let published_end = survey.records.remote.as_ref().map_or(0, |remote| remote.end());
+    if !is_read_only {
+        executor.run(steps).await?;
+    } else if outcome.bounds.mark.next_offset < published_end {
+        // Polls would take the end of the local files for the end of the log.
+        return Err(needs_write().into());
+    }
     executor.report.cut_bytes += outcome.cut_bytes;
     if context.space == Space::Available
         && executor.failure.is_none()

@@ -64,13 +64,14 @@ pub struct OpenReport {
     pub created: bool,
     /// A log without a manifest, such as an Iggy server's, was adopted.
     pub adopted: bool,
-    /// Recovery could not finish, for example for lack of space. Nothing was truncated and all
+    /// Recovery could not finish, for example on a full or read-only disk. Nothing was truncated and all
     /// valid batches are served, but appends fail. Fix the cause and reopen the partition.
     pub read_only: bool,
     /// The batches above the durable mark, or those of the journal, are served but could not be made
     /// durable.
     pub unsynced: bool,
-    /// The system's error code, if it kept journaled batches from being written to the segment.
+    /// The system's error code, if it kept journaled batches from being written to the segment, or
+    /// if the file system is read-only.
     pub replay_errno: Option<i32>,
     /// Batches found above the durable mark.
     pub recovered_batches: u64,

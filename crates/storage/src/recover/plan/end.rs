@@ -72,6 +72,10 @@ pub(in crate::recover) fn recover(
         Verdict::Keep | Verdict::Cut => plan.continue_at_stop(),
         Verdict::Create => unreachable!("a new log is not walked"),
     };
+    if walked.is_altered && context.space == Space::ReadOnly {
+        // No quarantined copy reports it.
+        report.add_damage(damage(walked));
+    }
     let end = outcome.bounds.mark;
     assert!(end.next_offset >= walked.end.next_offset, "no walked offset is issued again");
     assert_eq!(outcome.segments.last(), Some(&end.segment), "the log ends in its last segment");
@@ -118,7 +122,7 @@ impl Planner<'_> {
                 .filter(|it| unstored.is_some_and(|all| all.contains(&it.next_offset)));
             // With only the stored mark, polls of a synced topic would end there and hide acknowledged batches.
             let durable = synced.or(mark.filter(|_| !context.config.enforce_fsync));
-            outcome.unsynced_from = durable.filter(|_| context.space == Space::Frozen);
+            outcome.unsynced_from = durable.filter(|_| context.space >= Space::Frozen);
             if outcome.unsynced_from.is_none() {
                 self.make_durable();
             }
@@ -185,7 +189,7 @@ impl Planner<'_> {
     fn continue_after_damage(&mut self, report: &mut OpenReport) -> Result<Outcome, OpenError> {
         let Planner { context, survey, walked, .. } = *self;
         let (at, damage) = (walked.known.and(walked.found).next_offset, damage(walked));
-        if context.space != Space::Frozen {
+        if context.space < Space::Frozen {
             self.steps.extend(damage.iter().filter_map(OpenDamage::offset).map(Step::RecordDamage));
         }
         self.steps.extend(replay::keep(&replay::passed_over(context, walked, &damage)?, None));

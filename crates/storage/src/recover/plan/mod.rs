@@ -28,13 +28,15 @@ pub(super) struct Context<'a> {
 }
 
 /// What the disk still accepts, as earlier rounds have shown. Without space the log opens read-only.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Space {
     Available,
     /// Only writes in place succeed, and perhaps empty files.
     Full,
     /// Not even those, as on a copy-on-write file system.
     Frozen,
+    /// The file system is read-only. No step runs, and the log is served as it was found.
+    ReadOnly,
 }
 
 /// What earlier rounds have done. None of it is planned twice, which bounds the number of rounds.
@@ -50,16 +52,22 @@ pub(super) struct Progress {
 impl Context<'_> {
     /// One round, and one more per kind of [`Progress`], per restored batch and per lower [`Space`].
     pub(super) fn rounds_max(&self) -> usize {
-        5 + self.journaled.len()
+        6 + self.journaled.len()
     }
 
     /// A step has failed for lack of space. False if no plan can do with less.
     pub(super) fn lower_space(&mut self) -> bool {
         let lower = if self.space == Space::Available { Space::Full } else { Space::Frozen };
         // A log that is not created yet, or is behind its bucket, cannot be served.
-        std::mem::replace(&mut self.space, lower) != lower
+        std::mem::replace(&mut self.space, lower) < lower
             && !self.progress.has_rejoined
             && !self.progress.is_creating
+    }
+
+    /// Plans later rounds for a read-only file system. False if that was tried, or for a replica, which must not
+    /// offer its peers batches that it cannot sync.
+    pub(super) fn stop_writing(&mut self) -> bool {
+        !self.is_replica && std::mem::replace(&mut self.space, Space::ReadOnly) != Space::ReadOnly
     }
 }
 

@@ -16,7 +16,7 @@ use crate::config::LogConfig;
 use crate::dir::manifest::empty_at;
 use crate::dir::{DirReader, read_range};
 use crate::recover::bypassed;
-use crate::recover::plan::Context;
+use crate::recover::plan::{Context, Space};
 use crate::recover::table::{Behind, Facts, Position, Proof, Row, Stop, Verdict, decide};
 use crate::resources::FileOf;
 use crate::segment::index::SparseIndex;
@@ -75,7 +75,7 @@ pub(crate) struct Above {
 /// Returns the facts, and the locked file in which the walk stopped.
 pub(in crate::recover) async fn walk<P: Platform>(
     dir: &DirReader<'_, P>,
-    &Context { config, journaled, is_replica, .. }: &Context<'_>,
+    &Context { config, journaled, is_replica, space, .. }: &Context<'_>,
     survey: &Survey,
 ) -> Result<(Walked, Option<Rc<FileOf<P>>>), IoError> {
     let (mut walked, mut file) = (Walked::at_origin(survey), None);
@@ -92,7 +92,10 @@ pub(in crate::recover) async fn walk<P: Platform>(
             && walked.behind.iter().all(Later::is_blank)
             && (file.is_none() || (segment == walked.end.next_offset && !is_placeholder().await?))
         {
-            let locked = file.insert(Rc::new(dir.lock(segment, config.enforce_fsync).await?));
+            let locked = file.insert(Rc::new(match space {
+                Space::ReadOnly => dir.lock_read_only(segment).await?,
+                _ => dir.lock(segment, config.enforce_fsync).await?,
+            }));
             walked.segment(dir, config, survey, (segment, locked)).await?;
         } else {
             let later = dir.open(&survey.file_name(segment)).await?;
