@@ -16,7 +16,7 @@ use crate::data_dir::{Contents, DataDir, list};
 use crate::lifecycle::deferred::{Deferrals, Sweep};
 use crate::lifecycle::journals::Journals;
 use crate::lifecycle::opening::{
-    Opened, Opener, Rules, is_io_error, other_incarnation, unopened, until_accepted,
+    Opened, Opener, Rules, is_io_error, lacks_space, other_incarnation, unopened, until_accepted,
 };
 use crate::lifecycle::progress::Meter;
 use crate::lifecycle::tier::settings::Tier;
@@ -256,9 +256,17 @@ impl Works {
                 Step::Open(entry) => begun.push(entry),
             }
         }
-        self.trash.remove(discarded);
         self.defer(model, &mut begun, false);
-        for (partition, opened) in self.open_all(model, begun) {
+        let mut results = self.open_all(model, begun);
+        if !discarded.is_empty() && results.iter().any(|(_, opened)| lacks_space(opened)) {
+            // A purge on a full disk needs the space of the old logs for the new ones.
+            self.trash.free_now(&discarded);
+            let refused = results.extract_if(.., |(_, opened)| lacks_space(opened));
+            let again = refused.filter_map(|(id, _)| model.entry(id)).collect();
+            results.extend(self.open_all(model, again));
+        }
+        self.trash.remove(discarded);
+        for (partition, opened) in results {
             if let Err(why) = opened {
                 failed.get_or_insert(ChangeError::Partition { partition, why });
             }
@@ -274,7 +282,7 @@ impl Works {
         self.opener.open_all(model, &self.trash, entries, &Meter::default(), |_| {})
     }
 
-    /// The error for an `unsynced` report. Recovery of the segments goes on only after a full disk.
+    /// The error for an `unsynced` report. Without an error code, the cause is a full disk.
     pub(crate) fn not_durable(&self, id: PartitionId, report: &OpenReport) -> ControlError {
         let source = std::io::Error::from_raw_os_error(report.replay_errno.unwrap_or(libc::ENOSPC));
         unopened(id, IoError::new(IoOp::Write, self.dir.partition(id), source))

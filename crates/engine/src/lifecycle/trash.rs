@@ -150,6 +150,15 @@ impl Trash {
         }
     }
 
+    /// Frees the space of directories that this run has just discarded. [`Trash::remove`] completes their deletion.
+    pub(crate) fn free_now(&self, discarded: &[Ended]) {
+        for ended in discarded {
+            remove_tree(&self.path(*ended), &self.stop);
+        }
+        // File systems reuse freed blocks only after a commit.
+        let _ = fs::File::open(self.dir.root()).map(rustix::fs::syncfs);
+    }
+
     /// Starts to remove `discarded` from the trash. The next startup retries what fails.
     pub(crate) fn remove(&self, discarded: Vec<Ended>) {
         let mut remover = self.remover.lock().unwrap_or_else(PoisonError::into_inner);

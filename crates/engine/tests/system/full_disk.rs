@@ -2,10 +2,12 @@
 
 use std::fs;
 
+use corelog::consumers::{ConsumerKey, ConsumerKind};
 use corelog::error::{AppendError, ControlError, ReopenError, storage};
-use corelog::{Ack, Client, TopicConfig};
+use corelog::{Ack, Client, TopicConfig, TopicUpdate};
 use corelog_testkit::small_disk::{self, fill};
 use corelog_testkit::wait::until;
+use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::support::{
     P, Sent, assert_same, batch, fresh_dir, partition_dir, poll_all, reopened, with_topic,
@@ -149,4 +151,60 @@ fn a_segment_may_outgrow_the_free_space_of_xfs() {
     while client.append_blocking(P, bytes.clone(), Ack::Written).is_ok() {}
     let left = rustix::fs::statvfs(&disk).unwrap();
     assert!(left.f_bavail * left.f_frsize < 8 << 20, "{} blocks are free", left.f_bavail);
+}
+
+/// Another program takes every free block before each step.
+#[test]
+fn every_step_that_frees_space_works_without_space() {
+    for (kind, mib) in [("ext4", 32), ("xfs", 320)] {
+        println!("{kind}");
+        let dir = fresh_dir(&format!("freeing_{kind}"));
+        let (disk, _mounted) = small_disk::on_sectors(&dir, kind, &[], mib, 512);
+        let config =
+            TopicConfig { partitions: 3, segment_bytes: 1 << 20, ..TopicConfig::default() };
+        let (engine, client) = with_topic(&disk.join("data"), 1, config);
+        let catalog = client.catalog();
+        // This creates the trash, so that later directories can be moved there.
+        catalog.purge_topic(0, 0).wait().unwrap();
+        (0..120).for_each(|tag| drop(append(&client, tag, Ack::Written).unwrap()));
+        let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+        let group = ConsumerKey::group(catalog.create_group(0, 0, "readers").wait().unwrap().2);
+        client.store_offset(P, consumer, 0, Ack::Durable).wait().unwrap();
+        let filler = fs::File::create(disk.join("filler")).unwrap();
+        let take_all = || {
+            for step in [16 << 20, 1 << 20, 64 << 10, 4096, 1024] {
+                rustix::fs::syncfs(&filler).unwrap();
+                let end = || filler.metadata().unwrap().len();
+                while fallocate(&filler, FallocateFlags::empty(), end(), step).is_ok() {}
+            }
+        };
+        let delete_segment = || {
+            take_all();
+            assert_eq!(client.delete_segments(P, 1).wait().unwrap().segments, 1);
+            take_all();
+        };
+        take_all();
+        client.store_offset(P, consumer, 20, Ack::Durable).wait().unwrap();
+        delete_segment();
+        client.store_offset(P, group, 40, Ack::Durable).wait().unwrap();
+        client.delete_offset(P, consumer, Ack::Durable).wait().unwrap();
+        delete_segment();
+        catalog.delete_group(0, 0, "readers").wait().unwrap();
+        delete_segment();
+        let start = || client.watermarks_blocking(P).unwrap().start();
+        let before = start();
+        catalog.alter_topic(0, 0, TopicUpdate::new().max_topic_size(3 << 20)).wait().unwrap();
+        until("retention", start, |start| *start > before);
+        take_all();
+        catalog.remove_partitions(0, 0, 1).wait().unwrap();
+        // After a restart the partitions have no preallocated space, which closing them would release.
+        engine.close_blocking().unwrap();
+        let (_engine, client) = reopened(&disk.join("data"), 1);
+        let catalog = client.catalog();
+        take_all();
+        catalog.purge_topic(0, 0).wait().unwrap();
+        assert_eq!(client.watermarks_blocking(P).unwrap().appended(), 0);
+        take_all();
+        catalog.delete_stream(0).wait().unwrap();
+    }
 }

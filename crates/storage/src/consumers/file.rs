@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use corelog_format::layout::{offset_entry, offset_table};
 use corelog_format::{
     ConsumerKind, OFFSET_ENTRIES_MAX, OFFSET_RECORD_LEN, OffsetEntry, OffsetRecord, OffsetTable,
     SLOT_LEN, Slot, SlotError,
@@ -9,7 +10,7 @@ use corelog_format::{
 use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, found};
 
 use crate::dir::manifest::WRITE;
-use crate::dir::{PartitionDir, read_range};
+use crate::dir::{PartitionDir, read_range, write_padded};
 use crate::resources::scheduler::{IoClass, Transfer};
 use crate::resources::{FileOf, Shared};
 
@@ -23,6 +24,9 @@ pub(crate) const REFERENCE_DIR: &str = "offsets";
 /// Most bytes read at once.
 const READ_BYTES: usize = 1 << 20;
 
+/// A table with this many entries ends in its first sector, which a device writes atomically.
+const ENTRIES_IN_SECTOR: usize = (512 - offset_table::LEN) / offset_entry::LEN;
+
 /// Where the next table goes.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
@@ -32,6 +36,8 @@ pub(crate) struct Table {
     slot_len: usize,
     /// The file was found at startup. A killed process may have left it unsynced.
     needs_sync: bool,
+    /// The number of entries that slot A had at startup, while slot B is blank. Releases up to 0.1.4 left B sparse.
+    only_slot: Option<usize>,
 }
 
 /// What stands in a partition's directory.
@@ -83,12 +89,14 @@ pub(crate) async fn load<P: Platform>(
             None if listed.own || listed.reference => adopt(disk, dir).await?,
             None | Some(Ok(None)) => Found::Nothing,
             Some(Ok(Some((stored, slot, slot_len)))) if stored.incarnation == incarnation => {
+                let is_blank = bytes.iter().flatten().skip(slot_len).all(|byte| *byte == 0);
                 let slot_len = if listed.temporary { 0 } else { slot_len };
                 table = Table {
                     sequence: stored.sequence,
                     next: slot.other(),
                     slot_len,
                     needs_sync: true,
+                    only_slot: is_blank.then_some(stored.entries.len()),
                 };
                 Found::Stored(stored.entries)
             }
@@ -186,6 +194,10 @@ impl Table {
             self.abandon_file();
         }
         let file = opened?;
+        if self.only_slot.is_some() && self.slot_len > 0 {
+            // If the disk is already full, `store` may still be able to use slot A.
+            let _ = file.allocate(2 * self.slot_len as u64).await;
+        }
         file.sync().await.inspect_err(|_| self.abandon_file())?;
         file.close().await?;
         // It may have got its name just before the end.
@@ -220,21 +232,43 @@ impl Table {
         if need <= self.slot_len
             && let Some(file) = found(dir.shared.open(&path, WRITE).await)?
         {
-            write(&file, self.next).await?;
+            let is_atomic = self
+                .only_slot
+                .is_some_and(|old| old.max(stored.entries.len()) <= ENTRIES_IN_SECTOR);
+            match write(&file, self.next).await {
+                Err(error) if error.is_full() && is_atomic => {
+                    // Even a failed write may store this sequence, and a later slot B must exceed it.
+                    self.sequence = sequence;
+                    write(&file, Slot::A).await?;
+                    return file.close().await;
+                }
+                written => written?,
+            }
             file.close().await?;
-            (self.sequence, self.next) = (sequence, self.next.other());
+            (self.sequence, self.next, self.only_slot) = (sequence, self.next.other(), None);
             return Ok(());
+        }
+        let drafted = async {
+            let file = dir.recreate(CONSUMERS_TEMPORARY, Open { dsync: false, ..WRITE }).await?;
+            // Slot B gets its blocks now, so that later stores work on a full disk.
+            let mut slots = vec![0; 2 * slot_len];
+            stored.encode(&mut slots[..slot_len]);
+            write_padded(&dir.shared, (&file, &path), &slots, 0).await?;
+            file.sync().await?;
+            file.close().await
+        };
+        if let Err(error) = drafted.await {
+            if self.slot_len > 0 {
+                // The old file stays in use. A leftover would make the next startup replace it.
+                dir.abandon(CONSUMERS_TEMPORARY).await;
+            }
+            return Err(error);
         }
         // After an error it is unknown which file has the name, and how long its slots are.
         self.abandon_file();
-        let file = dir.recreate(CONSUMERS_TEMPORARY, WRITE).await?;
-        file.set_len(2 * slot_len as u64).await?;
-        write(&file, Slot::A).await?;
-        file.sync().await?;
-        file.close().await?;
         dir.rename(CONSUMERS_TEMPORARY, CONSUMERS_FILE).await?;
         dir.or_leave(dir.sync().await, CONSUMERS_TEMPORARY).await?;
-        *self = Table { sequence, next: Slot::B, slot_len, needs_sync: false };
+        *self = Table { sequence, next: Slot::B, slot_len, ..Table::default() };
         Ok(())
     }
 

@@ -2,5 +2,6 @@
 
 mod consumers;
 mod consumers_meanwhile;
+mod full_disk;
 mod offsets_settle;
 mod offsets_unread;
