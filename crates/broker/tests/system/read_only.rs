@@ -80,3 +80,30 @@ fn a_backup_ignores_another_users_abstract_socket() {
     let (command, _) = listener.accept().expect("the command has checked this socket");
     assert_eq!(std::io::read_to_string(command).unwrap(), "");
 }
+
+#[test]
+fn evicted_messages_are_served_after_a_restart_on_a_read_only_file_system() {
+    let dir = directory();
+    let (disk, mounted) = small_disk::ext4(dir.path(), 64);
+    let launcher = broker(disk.join("data")).flags("--metrics 127.0.0.1:0 --tier-local-bytes 0");
+    let launcher = launcher.arg("--tier").arg(dir.path().join("bucket"));
+    let (first, payload) = (launcher.start(), "x".repeat(256 << 10));
+    let mut client = log_in(&first);
+    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
+    (0..6).for_each(|_| assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0));
+    first.http().await_value("corelog_tier_evicted_segments_total", 1.0);
+    first.terminate();
+    mounted.abort();
+    let restarted = launcher.start();
+    let mut client = log_in(&restarted);
+    for offset in 0..6 {
+        let poll =
+            || client.question(100, &poll_body(&ME, Some(0), From::Offset(offset), 1, false));
+        let reply = until("an accepted poll", poll, |reply| reply.status() != 58);
+        assert!(polled(&reply).messages == [(offset, payload.clone())], "offset {offset}");
+    }
+    restarted.kill();
+
+    mounted.remount();
+    launcher.start().http().await_value("corelog_tier_catalog_current", 1.0);
+}
