@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::future::Future;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use crate::{IoError, Spawn};
@@ -43,6 +43,39 @@ pub struct Open {
     pub short: bool,
 }
 
+/// Distinguishes a file from its copies, and from later files that reuse its inode number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileId {
+    /// The file system's device number.
+    pub device: u64,
+    /// The inode number.
+    pub inode: u64,
+    /// The creation time, in nanoseconds since the Unix epoch.
+    pub created_ns: i64,
+}
+
+/// What a path refers to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lookup {
+    /// A file or directory, with its identity if the file system provides one.
+    Found(Option<FileId>),
+    /// Nothing.
+    Missing,
+    /// The lookup failed, or the disk does not support it.
+    Unknown,
+}
+
+impl Lookup {
+    /// Whether the `expected` file was removed, moved or replaced. `None` if that is unknown.
+    pub fn is_removed(self, expected: Option<FileId>) -> Option<bool> {
+        match self {
+            Lookup::Found(found) => Some(found.zip(expected).is_some_and(|(a, b)| a != b)),
+            Lookup::Missing => Some(true),
+            Lookup::Unknown => None,
+        }
+    }
+}
+
 /// A writable, block-aligned buffer of a fixed capacity. Fresh contents are UNSPECIFIED (they may
 /// hold another write's bytes): whoever pads must zero.
 pub trait Buf: AsRef<[u8]> + AsMut<[u8]> + 'static {
@@ -81,6 +114,12 @@ pub trait Disk: Clone + 'static {
     /// The names in `dir`, in no order, with true for what is no regular file: a directory, or a
     /// link or pipe that stands where a file should. Missing `dir` is an error (`is_not_found`).
     fn list(&self, dir: &Path) -> impl Future<Output = Result<Vec<(OsString, bool)>, IoError>>;
+
+    /// Looks up `paths`, which should be on one device, without opening them. Returns one result for
+    /// each, in order.
+    fn look_up(&self, paths: Vec<PathBuf>) -> impl Future<Output = Vec<Lookup>> {
+        async move { vec![Lookup::Unknown; paths.len()] }
+    }
 
     /// Creates one directory; fine if it exists.
     fn create_dir(&self, dir: &Path) -> impl Future<Output = Result<(), IoError>>;
@@ -159,6 +198,11 @@ pub trait File: 'static {
     /// Identifies the device that holds the file. That of the data directory is 0.
     fn device(&self) -> u64 {
         0
+    }
+
+    /// The identity of a file that was opened with [`Open::lock`], if the file system provides one.
+    fn id(&self) -> Option<FileId> {
+        None
     }
 
     /// True if the file has other names (hard links), under which a write would show too.

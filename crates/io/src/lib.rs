@@ -27,7 +27,7 @@ pub mod store;
 pub mod task;
 
 pub use aligned::{AlignedBuf, AlignedBytes, BufPool};
-pub use disk::{BLOCK, Buf, Disk, File, Open, SharedBytes, align_down, align_up};
+pub use disk::{BLOCK, Buf, Disk, File, FileId, Lookup, Open, SharedBytes, align_down, align_up};
 pub use error::{IoError, IoOp, found};
 pub use platform::{Clock, Platform, Spawn};
 pub use prefetch::{prefetch, prefetch_back, prefetch_bytes};

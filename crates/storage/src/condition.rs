@@ -1,6 +1,7 @@
 //! A partition's condition, and the table of what each condition allows.
 
 use std::cell::Cell;
+use std::fmt;
 use std::rc::Rc;
 
 use crate::signal::Signal;
@@ -63,6 +64,12 @@ pub enum Condition {
          directory and restart, or accept the loss with `corelog-broker --losses`"
     )]
     DirectoryLost,
+    /// Its active segment or its journal is no longer at its path. This ends if the same file returns.
+    #[error(
+        "the partition's directory, active segment or journal was removed, moved or replaced; move the \
+         original back, or restart and then accept any loss with `corelog-broker --losses`"
+    )]
+    FilesRemoved,
 }
 
 /// What a [`Condition`] allows, delays or refuses.
@@ -131,7 +138,7 @@ impl Condition {
     pub const ALL: &[Condition] = &[
         Self::Serving, Self::NoStore, Self::Reconciling, Self::Starting, Self::Refilling,
         Self::Stopping, Self::Closed, Self::OffsetsUnread, Self::Diverged, Self::BehindBucket,
-        Self::Poisoned, Self::JournalLost, Self::DirectoryLost,
+        Self::Poisoned, Self::JournalLost, Self::DirectoryLost, Self::FilesRemoved,
     ];
 
     #[rustfmt::skip]
@@ -155,6 +162,7 @@ impl Condition {
             Self::Poisoned      => ([no,   ok,  ok,   ok,  ok,    no,   no,  no,   ok,    no,   no],   Reopen),
             Self::JournalLost   => ([no,   ok,  ok,   ok,  ok,    ok,   no,  no,   ok,    no,   no],   Operator),
             Self::DirectoryLost => ([no,   ok,  ok,   ok,  ok,    ok,   no,  no,   no,    no,   no],   Operator),
+            Self::FilesRemoved  => ([no,   ok,  ok,   ok,  no,    no,   no,  no,   no,    no,   no],   Operator),
         }
     }
 
@@ -171,9 +179,51 @@ impl Condition {
 
 /// The conditions that hold for one partition. Their causes are independent, so several can hold at
 /// once, and the strictest verdict counts.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Conditions(u16);
+
+const _: () = assert!(Condition::ALL.len() <= u16::BITS as usize);
+
+impl Conditions {
+    pub(crate) fn with(self, condition: Condition, holds: bool) -> Self {
+        let bit = 1 << condition as u16;
+        Conditions(if holds { self.0 | bit } else { self.0 & !bit })
+    }
+
+    pub(crate) fn holds(self, condition: Condition) -> bool {
+        self.0 & 1 << condition as u16 != 0
+    }
+
+    fn iter(self) -> impl Iterator<Item = Condition> {
+        Condition::ALL.iter().copied().filter(move |it| self.holds(*it))
+    }
+
+    /// For reports only: a less severe condition may have a stricter verdict.
+    pub(crate) fn most_severe(self) -> Condition {
+        self.iter().max().unwrap_or(Condition::Serving)
+    }
+
+    /// The most severe of the conditions that come with a [`Fault`](crate::Fault).
+    pub(crate) fn fault(self) -> Option<Condition> {
+        use Condition::{DirectoryLost, JournalLost, Poisoned};
+        [DirectoryLost, JournalLost, Poisoned].into_iter().find(|it| self.holds(*it))
+    }
+
+    pub(crate) fn verdict(self, operation: Operation) -> Verdict {
+        self.iter().map(|it| it.verdict(operation)).max().unwrap_or(Verdict::Proceed)
+    }
+}
+
+impl fmt::Debug for Conditions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.iter()).finish()
+    }
+}
+
+/// A partition's current conditions, and the tasks that wait for them to change.
 #[derive(Default)]
 pub(crate) struct Status {
-    bits: Cell<u16>,
+    conditions: Cell<Conditions>,
     changed: Rc<Signal>,
 }
 
@@ -181,28 +231,26 @@ impl Status {
     /// Only `Inner::set_condition` calls this.
     pub(crate) fn set(&self, condition: Condition, holds: bool) {
         if self.holds(condition) != holds {
-            self.bits.update(|bits| bits ^ 1 << condition as u16);
+            self.conditions.update(|it| it.with(condition, holds));
             self.changed.raise();
         }
     }
 
-    pub(crate) fn holds(&self, condition: Condition) -> bool {
-        self.bits.get() & 1 << condition as u16 != 0
+    pub(crate) fn conditions(&self) -> Conditions {
+        self.conditions.get()
     }
 
-    /// The most severe condition.
-    pub(crate) fn condition(&self) -> Condition {
-        Condition::ALL[(self.bits.get() | 1).ilog2() as usize]
+    pub(crate) fn holds(&self, condition: Condition) -> bool {
+        self.conditions().holds(condition)
     }
 
     pub(crate) fn verdict(&self, operation: Operation) -> Verdict {
-        let held = Condition::ALL.iter().filter(|it| self.holds(**it));
-        held.map(|it| it.verdict(operation)).max().unwrap_or(Verdict::Proceed)
+        self.conditions().verdict(operation)
     }
 
     #[inline]
     pub(crate) fn allows(&self, operation: Operation) -> bool {
-        self.bits.get() == 0 || self.verdict(operation) == Verdict::Proceed
+        self.conditions.get().0 == 0 || self.verdict(operation) == Verdict::Proceed
     }
 
     /// Returns the condition that refuses `operation` as an error.

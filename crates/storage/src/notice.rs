@@ -135,6 +135,10 @@ pub enum Notice<'a> {
         /// How many.
         segments: usize,
     },
+    /// The file at this path was removed, moved or replaced, so appends are refused.
+    FilesRemoved(&'a Path),
+    /// It is at its path again.
+    FilesReturned,
 }
 
 /// Who is told. On the partition's thread, which waits meanwhile; nothing of the partition is held.

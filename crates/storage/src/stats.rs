@@ -4,7 +4,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use crate::condition::Condition;
+use crate::condition::{Condition, Conditions, Operation, Verdict};
 use crate::policy::RetentionHold;
 use crate::watermarks::Watermarks;
 
@@ -44,8 +44,9 @@ macro_rules! counts {
             pub writes_in_flight: usize,
             /// Appends that are not stamped yet: no space, no buffer, or a segment is being sealed.
             pub waiting_appends: usize,
-            /// The most severe condition that holds.
+            /// The most severe condition that holds. Use [`Self::verdict`] to learn what is allowed.
             pub condition: Condition,
+            pub(crate) conditions: Conditions,
             /// While a replica is [refilling](Condition::Refilling), the messages left to check or copy.
             pub missing_messages: u64,
             /// The partition takes no more appends.
@@ -60,7 +61,7 @@ macro_rules! counts {
 
         impl PartitionStats {
             /// The statistics of an idle partition with these counts.
-            pub(crate) fn new(watermarks: Watermarks, condition: Condition, counts: Counts) -> Self {
+            pub(crate) fn new(watermarks: Watermarks, conditions: Conditions, counts: Counts) -> Self {
                 PartitionStats {
                     watermarks,
                     segments: 0,
@@ -68,13 +69,19 @@ macro_rules! counts {
                     $($name: counts.$name,)*
                     writes_in_flight: 0,
                     waiting_appends: 0,
-                    condition,
+                    condition: conditions.most_severe(),
+                    conditions,
                     missing_messages: 0,
-                    poisoned: condition >= Condition::Poisoned,
-                    files_missing: condition == Condition::DirectoryLost,
+                    poisoned: conditions.fault().is_some(),
+                    files_missing: conditions.holds(Condition::DirectoryLost),
                     storage_full: false,
                     retention_hold: None,
                 }
+            }
+
+            /// The strictest verdict on `operation` among all conditions that hold.
+            pub fn verdict(&self, operation: Operation) -> Verdict {
+                self.conditions.verdict(operation)
             }
 
             /// Returns only the cumulative counters.

@@ -106,7 +106,7 @@ impl Health {
         }
         let failed = stats.shards.iter().flat_map(|shard| &shard.failed).map(ToString::to_string);
         let blocked = partitions().filter_map(|(id, partition)| {
-            let why = match partition.condition.verdict(Operation::Ready) {
+            let why = match partition.verdict(Operation::Ready) {
                 Verdict::Proceed | Verdict::Wait(_) => return None,
                 Verdict::Fail(Condition::Diverged) if corelog_cluster::is_member(data) => {
                     DIVERGED_MEMBER.to_owned()

@@ -322,17 +322,17 @@ fn readiness_returns_only_when_a_segment_can_be_created_again() {
     let http = broker.http();
     let mut client = broker.log_in();
     create(&mut client, 1, &block(&[("segment_size", "1MiB")]));
-    assert_eq!(send(&mut client, &to(0), &["first"]).status(), 0);
-    // Unlike a change of mode, this also stops root.
+    // A directory takes the name of the second segment. Unlike a change of mode, this also stops root.
     let partition = broker.directory().join("data").join(PARTITION);
-    fs::rename(&partition, partition.with_extension("away")).unwrap();
+    let obstacle = partition.join(format!("{:020}.log", 11));
+    fs::create_dir(&obstacle).unwrap();
     let large = ".".repeat(100_000);
     until("a refusal", || send(&mut client, &to(0), &[&large]).status(), |status| *status != 0);
     // Checks are a second apart, and the refusal itself counts for three seconds.
     http.await_rise("corelog_broker_health_checks_total", 4);
     let why = http.await_get("/ready", 503, "appends are failing");
     assert!(why.contains(PARTITION), "{why}");
-    fs::rename(partition.with_extension("away"), &partition).unwrap();
+    fs::remove_dir(obstacle).unwrap();
     http.await_get("/ready", 200, "");
     assert_eq!(send(&mut client, &to(0), &["last"]).status(), 0);
 }

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use corelog_io::store::ObjectStore;
 use corelog_io::{Platform, Spawn};
@@ -20,6 +21,7 @@ use crate::runtime::{RealPlatform, SCHEDULER, ShardMain};
 #[derive(Clone, Default)]
 pub(crate) struct Role {
     pub(crate) is_replica: bool,
+    pub(crate) sync_interval: Option<Duration>,
     pub(crate) coordinator: CoordinatorSlot,
     pub(crate) tier: Option<(Arc<dyn ObjectStore + Send + Sync>, Arc<Ownership>, TierConfig)>,
 }
@@ -63,6 +65,7 @@ async fn live(
     if anticipates {
         shard.poll_before_sleeping(SCHEDULER);
     }
+    shard.set_sync_interval(role.sync_interval);
     shard.use_coordinator(role.coordinator);
     if role.is_replica {
         shard.open_as_replicas();
@@ -84,6 +87,7 @@ async fn live(
         }
     };
     spawn.spawn(guests.hosted(porter));
+    spawn.spawn(guests.hosted(shard.watch_files()));
     shard.run().await;
     doors[index].close();
     guests.leave().await;

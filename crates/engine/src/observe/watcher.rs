@@ -28,6 +28,8 @@ impl Watcher {
             Notice::SpaceIsBack => events.storage_back(shard, id),
             Notice::OffsetsUnread(error) => events.offsets_unread(shard, id, error),
             Notice::OffsetsRead { damaged } => events.offsets_read(shard, id, *damaged),
+            Notice::FilesRemoved(path) => events.files_removed(shard, id, path),
+            Notice::FilesReturned => events.files_returned(shard, id),
             Notice::NoFile(error) => events.no_file(shard, id, error),
             Notice::GapSkipped { from, resume } => events.gap_skipped(shard, id, *from, *resume),
             Notice::RetentionBlocked(hold) => events.retention_blocked(shard, id, *hold),

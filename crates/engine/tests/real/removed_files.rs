@@ -2,13 +2,18 @@
 //! everything else goes on, and there is a way out.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
 use corelog::error::{AppendError, PollError, storage};
-use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
+use corelog::stats::Condition;
+use corelog::{Ack, Client, Limits, PartitionId, Poll, TopicConfig};
+use corelog_testkit::wait::until;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use crate::ledger::{Ledger, crash_image, journaled, journals, open, open_with, part, parts};
 use crate::support::{
-    P, Sent, assert_same, batch, builder, create_topic, fresh_dir, names, partition_dir, poll_all,
-    reopened, small, small_segments, with_topic,
+    P, Sent, assert_same, batch, builder, create_topic, fresh_dir, in_child, names, partition_dir,
+    poll_all, reopened, small, small_segments, with_topic,
 };
 
 fn append(client: &Client, id: PartitionId, tag: u64) -> Sent {
@@ -151,4 +156,132 @@ fn a_lookup_by_time_reports_the_first_of_two_emptied_segments() {
     let is_first =
         matches!(error, PollError::Storage(storage::PollError::Corrupt { segment: 0, .. }));
     assert!(is_first, "{error}");
+}
+
+const REMEDY: &str = "move the original back";
+
+fn first_segment(dir: &Path, id: PartitionId) -> PathBuf {
+    partition_dir(dir, id).join(format!("{:020}.log", 0))
+}
+
+/// Waits until exactly the `expected` partitions of a single shard report removed files.
+fn await_removed(client: &Client, expected: &[PartitionId]) {
+    let removed = || {
+        let all = client.stats_blocking().unwrap().shards.remove(0).partitions.into_iter();
+        Vec::from_iter(all.filter(|it| it.1.condition == Condition::FilesRemoved).map(|it| it.0))
+    };
+    until("the partitions with removed files", removed, |ids| ids == expected);
+}
+
+fn assert_refused<T>(result: Result<T, impl ToString>) {
+    let error = result.err().expect("it is refused").to_string();
+    assert!(error.contains(REMEDY), "{error}");
+}
+
+/// Replaces a file with a copy, which may get the same inode number if the file is closed.
+fn replace_with_copy(path: &Path) {
+    let (bytes, created) =
+        (fs::read(path).unwrap(), || path.metadata().unwrap().created().unwrap());
+    let original = created();
+    let replace = || {
+        fs::remove_file(path).and_then(|()| fs::write(path, &bytes)).map(|()| created()).unwrap()
+    };
+    // File times advance only with the kernel's tick.
+    until("a later creation time", replace, |time| *time != original);
+}
+
+#[test]
+fn only_partitions_whose_active_segment_is_gone_refuse_appends() {
+    let dir = fresh_dir("active_removed").join("data");
+    let (_engine, client) = open_with(builder(&dir, 1), 4);
+    Ledger::default().append(&client, &parts(4), 1, 100);
+    fs::remove_file(first_segment(&dir, part(0))).unwrap();
+    replace_with_copy(&first_segment(&dir, part(1)));
+    fs::rename(partition_dir(&dir, part(2)), dir.with_file_name("away")).unwrap();
+    await_removed(&client, &parts(3));
+    for id in parts(3) {
+        assert_refused(client.append_blocking(id, batch(0, 1, 1), Ack::Appended));
+    }
+    assert_refused(client.backup(dir.with_file_name("backup")).wait());
+    append(&client, part(3), 0);
+    client.catalog().purge_topic(0, 0).wait().unwrap();
+    Ledger::default().append(&client, &parts(4), 1, 100);
+}
+
+#[test]
+fn a_data_directory_that_is_moved_back_loses_nothing() {
+    let dir = fresh_dir("data_moved").join("data");
+    let (engine, client) = with_topic(&dir, 1, small_segments());
+    let mut sent = Vec::from_iter((0..20).map(|tag| append(&client, P, tag)));
+    fs::rename(&dir, dir.with_file_name("away")).unwrap();
+    await_removed(&client, &[P]);
+    assert_refused(client.delete_segments(P, 1).wait());
+    fs::rename(dir.with_file_name("away"), &dir).unwrap();
+    await_removed(&client, &[]);
+    sent.extend((20..40).map(|tag| append(&client, P, tag)));
+    engine.close_blocking().unwrap();
+    let (_engine, client) = reopened(&dir, 1);
+    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+}
+
+#[test]
+fn a_roll_does_not_hide_the_removal_of_the_active_segment() {
+    let dir = fresh_dir("removed_before_roll");
+    let (_engine, client) = with_topic(&dir, 1, small_segments());
+    fs::remove_file(first_segment(&dir, P)).unwrap();
+    let send = |tag| client.append_blocking(P, batch(tag, 1, 600_000), Ack::Written).map(drop);
+    assert_refused((0..3).try_for_each(send));
+    assert!(names(&partition_dir(&dir, P), ".log").is_empty());
+}
+
+#[test]
+fn a_parked_partition_does_not_append_to_a_replaced_segment() {
+    let dir = fresh_dir("replaced_while_parked");
+    let limits = Limits { active_files: 1, ..small() };
+    let (_engine, client) = open_with(builder(&dir, 1).limits(limits), 2);
+    append(&client, P, 0);
+    append(&client, part(1), 0);
+    let is_unlocked = || fs::File::open(first_segment(&dir, P)).unwrap().try_lock().is_ok();
+    until("a parked segment", is_unlocked, |it| *it);
+    replace_with_copy(&first_segment(&dir, P));
+    assert_refused(client.append_blocking(P, batch(1, 1, 1), Ack::Durable));
+}
+
+#[test]
+fn the_batches_of_a_removed_journal_are_drained() {
+    let (dir, mut ledger) = (fresh_dir("journal_removed").join("data"), Ledger::default());
+    let (_engine, client) = open_with(journaled(&dir, 1), 2);
+    ledger.append(&client, &parts(2), 3, 100);
+    fs::remove_file(dir.join("journal/0.journal")).unwrap();
+    await_removed(&client, &parts(2));
+    assert_refused(client.append_blocking(P, batch(0, 1, 1), Ack::Durable));
+    until("a drain", || journals(&client, |stats| stats.backlog_bytes), |bytes| *bytes == 0);
+    let (_engine, client) = open(journaled(&crash_image(&client, &dir, "crashed"), 1));
+    ledger.check(&client);
+}
+
+#[test]
+fn a_reopening_does_not_replace_a_removed_log_with_an_empty_one() {
+    let name = "removed_files::a_reopening_does_not_replace_a_removed_log_with_an_empty_one";
+    let Some(dir) = in_child(name, &["sh", "-c", "trap '' XFSZ; exec \"$@\"", "sh"]) else {
+        return;
+    };
+    let (data, away) = (dir.join("data"), dir.join("away"));
+    let (_engine, client) = with_topic(&data, 1, TopicConfig::default());
+    let sent = [append(&client, P, 0)];
+    // A write beyond the limit on file sizes poisons the partition. The catalog must be idle by then.
+    client.catalog().create_stream("barrier").wait().unwrap();
+    let limit = getrlimit(Resource::Fsize);
+    setrlimit(Resource::Fsize, Rlimit { current: Some(16 << 10), ..limit }).unwrap();
+    client.append_blocking(P, batch(1, 1, 60_000), Ack::Durable).unwrap_err();
+    setrlimit(Resource::Fsize, limit).unwrap();
+
+    fs::rename(partition_dir(&data, P), &away).unwrap();
+    assert_refused(client.reopen_partition_blocking(P));
+    assert!(!partition_dir(&data, P).exists());
+    fs::rename(&away, partition_dir(&data, P)).unwrap();
+    client.reopen_partition_blocking(P).unwrap();
+    // The append that failed may have been stored too.
+    assert!(append(&client, P, 2).appended.base_offset > 0);
+    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20)[..1]);
 }

@@ -12,6 +12,7 @@ mod lifecycle;
 mod linger;
 mod partitions;
 mod polls;
+mod removal;
 mod reopen;
 mod retention;
 pub(crate) mod shard;

@@ -195,6 +195,13 @@ impl<P: Platform> Partitions<P> {
         }
     }
 
+    /// Undoes [`Partitions::begin_ending`] for a partition that has not been closed.
+    pub(crate) fn cancel_ending(&mut self, id: PartitionId) {
+        if let Some(Entry::Ending(old)) = self.entries.get(&id) {
+            self.entries.insert(id, Entry::Open(old.clone()));
+        }
+    }
+
     /// Makes requests wait for the recovery, unless a panic has taken the partition out of service.
     pub(crate) fn begin_recovery(&mut self, id: PartitionId) -> Result<(), ControlError> {
         match self.entries.get_mut(&id) {

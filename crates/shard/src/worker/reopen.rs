@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use corelog_io::Platform;
-use corelog_storage::{OpenReport, ReopenError};
+use corelog_storage::{AppendError, Condition, OpenReport, Partition, ReopenError};
 
 use crate::error::{ControlError, FailureReason, Unavailable};
 use crate::panics::caught;
@@ -36,6 +36,14 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         id: PartitionId,
         old: Open<P>,
     ) -> Result<OpenReport, ControlError> {
+        // Recovery would take whatever is at the path for the log, and could assign its offsets again.
+        let _ = caught(Partition::check_files(std::slice::from_ref(&old))).await;
+        if old.has_removed_files() {
+            self.partitions.borrow_mut().cancel_ending(id);
+            return Err(ControlError::Log(
+                AppendError::OutOfService(Condition::FilesRemoved).into(),
+            ));
+        }
         // That it is closed after a fault is no news; what matters is that its I/O has ended.
         if let Err(message) = caught(old.close()).await {
             return Err(Unavailable::PartitionFailed(self.fail(id, message)).into());

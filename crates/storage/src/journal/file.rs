@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use corelog_format::{JOURNAL_RING_AT, JournalHead, SLOT_LEN, Slot};
-use corelog_io::{Buf, Disk, File, IoError, IoOp, Open, Platform, align_up};
+use corelog_io::{Buf, Disk, File, FileId, IoError, IoOp, Open, Platform, align_up};
 
 use super::JournalConfig;
 use super::ring::Group;
@@ -16,10 +16,12 @@ use crate::resources::{FileOf, Shared};
 /// Two handles of one file.
 pub(super) struct Files<P: Platform> {
     shared: Shared<P>,
-    path: PathBuf,
-    /// Locked. Not O_DSYNC, which would make `written` wait for a flush.
+    pub(super) path: PathBuf,
+    /// The last lookup of `path` did not find this file.
+    pub(super) is_removed: Cell<bool>,
+    /// Locked. Without [`Open::dsync`], which would make `written` wait for a flush.
     ring: FileOf<P>,
-    /// O_DSYNC: for the head, and for a group that is to be durable when all before it are.
+    /// With it: for the head, and for a group that is to be durable when all before it are.
     synced: FileOf<P>,
     sequence: Cell<u64>,
 }
@@ -44,7 +46,14 @@ impl<P: Platform> Files<P> {
         ring.sync().await?;
         let how = Open { write: true, dsync: true, ..Open::default() };
         let synced = shared.open(&path, how).await?;
-        let files = Files { shared: shared.clone(), path, ring, synced, sequence: Cell::new(0) };
+        let files = Files {
+            shared: shared.clone(),
+            path,
+            ring,
+            synced,
+            sequence: Cell::new(0),
+            is_removed: Cell::new(false),
+        };
         files.store_head(head).await?;
         if let Some(dir) = files.path.parent() {
             shared.platform().disk().sync_dir(dir).await?;
@@ -100,6 +109,10 @@ impl<P: Platform> Files<P> {
 
     pub(super) async fn sync(&self) -> Result<(), IoError> {
         self.ring.sync().await
+    }
+
+    pub(super) fn id(&self) -> Option<FileId> {
+        self.ring.id()
     }
 
     pub(super) fn panicked(&self) -> IoError {

@@ -21,6 +21,7 @@
 //! | `driver` | carries out those steps |
 //! | `file` | creates the file and stores its head |
 //! | `recovered` | reads the file of an earlier run |
+//! | `removal` | detects that the file is no longer at its path |
 //! | `salvage` | finds its batches after a damaged header |
 
 mod arena;
@@ -31,6 +32,7 @@ mod file;
 mod overlap;
 mod pins;
 mod recovered;
+mod removal;
 mod ring;
 mod salvage;
 mod state;
@@ -59,6 +61,7 @@ use self::state::State;
 use crate::batch::Ack;
 use crate::error::OpenError;
 use crate::resources::Shared;
+use crate::resources::scheduler::UnsyncedAge;
 use crate::signal::Signal;
 
 /// What a new journal is like.
@@ -184,6 +187,7 @@ struct Core<P: Platform> {
     costs: RefCell<Option<Costs>>,
     on_need: Cell<Option<Box<dyn FnOnce()>>>,
     is_pumping: Cell<bool>,
+    unsynced_age: UnsyncedAge,
     /// Raised whenever there is no further step.
     rested: Rc<Signal>,
     observer: Box<dyn Fn(&JournalNotice<'_>)>,
@@ -193,6 +197,7 @@ impl<P: Platform> Journal<P> {
     /// A journal that has no file yet. `observer` must not call it.
     pub fn new(shared: Shared<P>, observer: impl Fn(&JournalNotice<'_>) + 'static) -> Self {
         let core = Core {
+            unsynced_age: shared.new_unsynced_age(),
             shared,
             state: RefCell::default(),
             files: RefCell::default(),

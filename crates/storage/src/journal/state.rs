@@ -251,6 +251,12 @@ impl State {
         }
     }
 
+    /// The positions that wait for a sync. Nothing is synced after a fault.
+    pub(super) fn unsynced(&self) -> Range<u64> {
+        let ring = self.ring.as_ref().filter(|_| self.fault.is_none());
+        ring.map_or(0..0, |ring| ring.synced..ring.pushed_below())
+    }
+
     pub(super) fn hurry(&mut self, level: Ack) {
         self.ring.iter_mut().for_each(|ring| ring.hurry(level));
     }
@@ -438,6 +444,15 @@ impl State {
         }
         self.idle_ticks = 0;
         is_repaired
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.phase == Phase::Running
+    }
+
+    /// Makes every batch that is in the ring now due for a drain.
+    pub(super) fn drain_all(&mut self) {
+        self.aged_below = self.ring().end();
     }
 
     pub(super) fn drained(&mut self) {

@@ -49,9 +49,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             Poisoned | JournalLost | DirectoryLost => {
                 self.appender.borrow().fault().cloned().map(AppendError::Poisoned)
             }
-            Serving | NoStore | Reconciling | Starting | Refilling | Diverged | BehindBucket => {
-                None
-            }
+            Serving | NoStore | Reconciling | Starting | Refilling | Diverged | BehindBucket
+            | FilesRemoved => None,
         };
         detailed.unwrap_or(AppendError::OutOfService(condition))
     }

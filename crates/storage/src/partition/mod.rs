@@ -16,6 +16,7 @@ mod parking;
 mod poll;
 mod publish;
 mod reindex;
+mod removal;
 mod reopen;
 mod repair;
 mod replay;
@@ -25,6 +26,7 @@ mod roll;
 mod scrub;
 mod sealed;
 mod snapshot;
+mod timed_sync;
 mod trim;
 
 pub use cut::{Cut, CutPlan};
@@ -44,7 +46,7 @@ use std::sync::Arc;
 
 use corelog_format::Mark;
 use corelog_format::tier::RemoteManifest;
-use corelog_io::{Clock, File, Platform};
+use corelog_io::{Clock, File, FileId, Platform};
 
 use self::checkpoint::Marks;
 use self::drain::Link;
@@ -69,7 +71,7 @@ use crate::read::{Foreign, Gaps, LogView, Slices};
 use crate::recover::{OpenDamage, OpenReport, Opened};
 use crate::repair_source::RepairSource;
 use crate::resources::open_files::Active;
-use crate::resources::scheduler::WriterState;
+use crate::resources::scheduler::{UnsyncedAge, WriterState};
 use crate::resources::tail_cache::Memory;
 use crate::resources::{FileOf, Shared};
 use crate::segment::set::{Segment, Segments};
@@ -112,9 +114,14 @@ struct Inner<P: Platform, A: Answer> {
     delayed: RefCell<VecDeque<Pending<A>>>,
     /// The active segment's file; `None` while parked, with a fault at the opening, once closed.
     file: RefCell<Option<Active<FileOf<P>>>>,
+    /// The active segment's identity, which is kept while it is parked.
+    file_id: Cell<Option<FileId>>,
+    /// Its device; `None` if recovery has opened no segment for writing.
+    device: Option<u64>,
     /// The file was used since others have asked for it last.
     used: Cell<bool>,
     writer: WriterState,
+    unsynced_age: UnsyncedAge,
     policy: Cell<Policy>,
     blocked: Blocked,
     consumers: Consumers,
@@ -312,8 +319,11 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             Inner {
                 appender: Driven::new(appender),
                 file: RefCell::new(None),
+                file_id: Cell::new(opened.file.as_ref().and_then(|file| file.id())),
+                device: opened.file.as_ref().map(|file| file.device()),
                 used: Cell::new(false),
                 writer: shared.new_writer(),
+                unsynced_age: shared.new_unsynced_age(),
                 policy: Cell::default(),
                 blocked: Blocked::default(),
                 stamps_ahead: Cell::new(false),
@@ -445,6 +455,10 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             LossQuery::Known | LossQuery::All | LossQuery::Accepted => Operation::Poll,
         })?;
+        // Only recovery can tell what the removal has lost.
+        if self.has_removed_files() && !matches!(query, LossQuery::Accepted) {
+            return Err(AppendError::OutOfService(Condition::FilesRemoved).into());
+        }
         self.inner.unless_closed(self.inner.repairer().losses(query)).await
     }
 
@@ -476,9 +490,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let inner = &self.inner;
         let is_replica = inner.shared.has_replicas();
         let missing_messages = if is_replica { inner.repairer().missing_messages() } else { 0 };
-        let least = if missing_messages > 0 { Condition::Refilling } else { Condition::Serving };
-        let (appender, condition) =
-            (inner.appender.borrow(), inner.view.status.condition().max(least));
+        let conditions =
+            inner.view.status.conditions().with(Condition::Refilling, missing_messages > 0);
+        let appender = inner.appender.borrow();
         PartitionStats {
             missing_messages,
             readable_messages: self.readable_end().saturating_sub(self.watermarks().start()),
@@ -487,7 +501,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             waiting_appends: appender.waiting_appends(),
             storage_full: inner.full.get(),
             retention_hold: inner.blocked.hold.get(),
-            ..PartitionStats::new(appender.watermarks(), condition, inner.view.tally.read())
+            ..PartitionStats::new(appender.watermarks(), conditions, inner.view.tally.read())
         }
     }
 }

@@ -4,7 +4,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use corelog_format::Mark;
-use corelog_io::{IoError, Platform, Spawn};
+use corelog_io::{File, IoError, Lookup, Platform, Spawn};
 
 use super::Inner;
 use crate::appender::Appender;
@@ -78,9 +78,11 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// The active file, opened anew and locked.
-    pub(super) async fn open_active(&self) -> Result<FileOf<P>, IoError> {
+    pub(super) async fn open_active(self: &Rc<Self>) -> Result<FileOf<P>, IoError> {
         let active = self.view.segments.borrow().active();
-        self.files.dir.lock_segment(active, self.config.enforce_fsync).await
+        let file = self.files.dir.lock_segment(active, self.config.enforce_fsync).await?;
+        self.expect_active(Lookup::Found(file.id()))?;
+        Ok(file)
     }
 
     /// `file` is the active segment's, open since the opening of the partition.

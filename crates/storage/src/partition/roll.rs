@@ -51,7 +51,10 @@ async fn seal_and_begin<P: Platform, A: Answer>(
         return None;
     }
     inner.drive(|appender| appender.sealed(end));
-    let next = || inner.files.dir.create_segment(end.next_offset, inner.config.enforce_fsync);
+    let next = async || {
+        inner.check_before_roll().await.map_err(Create::NotNow)?;
+        inner.files.dir.create_segment(end.next_offset, inner.config.enforce_fsync).await
+    };
     let created = match next().await {
         Err(Create::NotNow(error)) if inner.shared.gave_back(&error).await => next().await,
         created => created,
@@ -106,6 +109,7 @@ fn begin<P: Platform, A: Answer>(
     }
     inner.view.life.keep_index(sealed.segment, &index);
     inner.view.memory.borrow_mut().start_segment();
+    inner.file_id.set(file.id());
     if let Some(active) = &mut *inner.file.borrow_mut() {
         active.file = Rc::new(file);
     }

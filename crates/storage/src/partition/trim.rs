@@ -16,7 +16,7 @@
 
 use std::rc::Rc;
 
-use corelog_io::Platform;
+use corelog_io::{IoError, IoOp, Platform};
 
 use super::{Inner, Partition};
 use crate::batch::Answer;
@@ -82,8 +82,16 @@ async fn trim<P: Platform, A: Answer>(
         inner.offsets_stored().await;
     }
     let mut taken = inner.files.marks.take().await;
-    if let Err(AppendError::Poisoned(fault)) = inner.check(Operation::Trim) {
-        return Err(TrimError::Poisoned(fault));
+    match inner.check(Operation::Trim) {
+        Err(AppendError::Poisoned(fault)) => return Err(TrimError::Poisoned(fault)),
+        Err(AppendError::OutOfService(why)) => {
+            return Err(TrimError::Manifest(IoError::other(
+                IoOp::Open,
+                &inner.view.place.dir,
+                why,
+            )));
+        }
+        _ => {}
     }
     // A close waits for a trim that has got the marker.
     let marker = &mut taken.as_mut().ok_or(TrimError::Closed)?.marker;

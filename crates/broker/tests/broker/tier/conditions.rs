@@ -40,6 +40,8 @@ fn row(condition: Condition) -> Option<(&'static [Command], &'static str)> {
         BehindBucket => (&[Ready, Send, HandOver], "--take-over"),
         JournalLost => (&[Ready, Losses, Send, HandOver], "--losses"),
         DirectoryLost => (&[Ready, Backup, Scrub, Losses, Send, HandOver], "--losses"),
+        // It does not outlast a restart; `losses.rs` follows its remedy.
+        FilesRemoved => return None,
         Reconciling | Starting | Refilling | Stopping | Closed | Poisoned => return None,
     })
 }

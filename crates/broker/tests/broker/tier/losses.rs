@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use corelog_testkit::broker::Signal;
 use corelog_testkit::wait::until;
 
 use super::procedures::run;
@@ -419,4 +420,50 @@ fn a_discard_ends_when_another_catalog_is_opened() {
     rename(&place, "streams", "data/streams");
     drop(place.start("data", "--tier off"));
     assert!(!place.path("data/tier-discard").exists());
+}
+
+/// Removes `path` under a running broker and follows each remedy that `/ready` names. Returns the
+/// offsets that a consumer gets after one more send.
+fn remove_while_running(path: &str, flags: &str) -> Vec<u64> {
+    let place = with_messages("8MiB", 1);
+    let mut broker = place.start("data", flags);
+    if !flags.is_empty() {
+        broker.http.await_value("corelog_journal_active", 1.0);
+    }
+    rename(&place, path, "away");
+    broker.http.await_get("/ready", 503, "move the original back");
+    broker.program.await_log("files_removed");
+    rename(&place, "away", path);
+    broker.http.await_get("/ready", 200, "");
+    broker.program.await_log("files_returned");
+    broker.send(1..2);
+
+    rename(&place, path, "away");
+    broker.http.await_get("/ready", 503, "restart and then accept any loss");
+    assert_eq!(send(&mut broker.client, &to(0), &["refused"]).status(), 1);
+    run(&place, "data", ACCEPT, 1, "restart and then accept any loss");
+    broker.program.signal(Signal::TERM);
+    broker.program.wait();
+    let broker = place.start("data", flags);
+    run(&place, "data", ACCEPT, 0, "Accepted");
+    drop(broker);
+    let mut broker = place.start("data", flags);
+    broker.http.await_get("/ready", 200, "");
+    broker.send(2..3);
+    consume(&mut broker).0
+}
+
+#[test]
+fn a_topic_directory_that_is_removed_while_running_is_a_reported_loss() {
+    assert_eq!(remove_while_running("data/streams/0/topics/0", ""), [0]);
+}
+
+#[test]
+fn the_offsets_of_a_segment_that_is_removed_while_running_are_not_reused() {
+    assert_eq!(remove_while_running(&format!("{PARTITION}/{:020}.log", 0), ""), [2]);
+}
+
+#[test]
+fn a_journal_that_is_removed_while_running_loses_no_message() {
+    assert_eq!(remove_while_running("data/journal", "--journal --journal-bytes 1MiB"), [0, 1, 2]);
 }

@@ -164,3 +164,18 @@ fn the_batch_of_an_entry_is_repaired_from_a_peers_quarantine() {
 fn a_checkpointed_batch_is_repaired_from_a_peers_quarantine() {
     heal_from_a_peers_quarantine(true);
 }
+
+#[test]
+fn a_leader_whose_files_are_removed_while_running_recovers_after_a_restart() {
+    let mut nodes = formed(&[]);
+    nodes.send_all(0..2, LARGE);
+    nodes.settle();
+    let node = nodes.leader();
+    fs::rename(nodes.data(node).join(PARTITION), nodes.path("away")).unwrap();
+    nodes.await_unready(node, "removed, moved or replaced");
+    nodes.send_all(2..4, LARGE);
+    nodes.kill(node);
+    nodes.start(node);
+    nodes.keep_only(node);
+    nodes.assert_serves(0..4);
+}

@@ -163,7 +163,7 @@ impl Run {
             Delay::new(CHECK_EVERY).await;
         };
         let mut partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
-        partitions.try_for_each(|(id, it)| match it.condition.verdict(Operation::HandOver) {
+        partitions.try_for_each(|(id, it)| match it.verdict(Operation::HandOver) {
             Verdict::Proceed | Verdict::Wait(_) => Ok(()),
             Verdict::Fail(why) => {
                 Err(HandOverError::Partition { partition: *id, why: why.to_string() })

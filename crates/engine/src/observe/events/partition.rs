@@ -1,9 +1,12 @@
 //! Events of partitions.
 
+use std::path::Path;
+
 use corelog_io::IoError;
 use corelog_shard::PartitionId;
 use corelog_storage::{
-    ConsumerKey, Fault, OpenDamage, OpenError, OpenReport, PollError, RetentionHold, TrimError,
+    Condition, ConsumerKey, Fault, OpenDamage, OpenError, OpenReport, PollError, RetentionHold,
+    TrimError,
 };
 
 use super::{Events, tell, tell_of};
@@ -185,6 +188,25 @@ impl Events {
         tell_of!(self, shard, id, "no_file", "corelog::fault", WARN,
             { path = %error.path.display(), error = %error, },
             "append rejected: cannot open or create the segment file");
+    }
+
+    pub(crate) fn files_removed(&self, shard: usize, id: PartitionId, path: &Path) {
+        tell_of!(self, shard, id, "files_removed", "corelog::fault", ERROR,
+            { path = %path.display(), error = %Condition::FilesRemoved, },
+            "a file in use is no longer at its path; the partition rejects appends");
+    }
+
+    pub(crate) fn files_returned(&self, shard: usize, id: PartitionId) {
+        tell_of!(
+            self,
+            shard,
+            id,
+            "files_returned",
+            "corelog::fault",
+            INFO,
+            {},
+            "the partition's files are at their paths again"
+        );
     }
 
     pub(crate) fn segment_sealed(

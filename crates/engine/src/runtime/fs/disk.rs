@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::ffi::OsString;
 use std::future::{Future, poll_fn};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use std::task::Poll;
 use std::time::Duration;
 
 use corelog_io::task::then;
-use corelog_io::{Disk, IoError, IoOp, Open};
+use corelog_io::{Disk, IoError, IoOp, Lookup, Open};
 
 use super::file::RealFile;
 use super::file_system::FileSystem;
 use super::fileops;
 use super::handle::Adopter;
+use super::identity;
 use super::inflight::{Flight, InFlight};
 use super::near::Near;
 use super::volume::Volumes;
-use super::writer::Syncs;
 use crate::observe::{Meter, Operation};
 use crate::runtime::choice::Runtime;
 use crate::runtime::executor::spawn::contained;
@@ -295,11 +295,11 @@ impl Disk for RealDisk {
 
     async fn open(&self, path: &Path, how: Open) -> Result<RealFile, IoError> {
         let (direct, volumes) = (self.io.direct, &self.io.volumes);
-        let flags = Open { dsync: volumes.options.syncs(how) == Syncs::ByDescriptor, ..how };
+        let flags = Open { dsync: volumes.options.opens_with_dsync(how), ..how };
         let opening = async {
             let near = self.io.near.borrow().clone();
             if let Some(opened) = near.and_then(|near| near.open(path, flags)) {
-                return Ok((opened?, None));
+                return opened.map(|opened| (identity::of_file(&opened.0, how), opened, None));
             }
             let (home, ops) = (volumes.home_device, volumes.home.ops.clone());
             let open = move |path: &Path| {
@@ -307,11 +307,11 @@ impl Disk for RealDisk {
                 let device = rustix::fs::fstat(&opened.0).map_or(home, |stat| stat.st_dev);
                 let other =
                     (device != home).then(|| (FileSystem::of(&opened.0), ops.for_device(device)));
-                Ok((opened, other))
+                Ok((identity::of_file(&opened.0, how), opened, other))
             };
             volumes.ops(path).run_or_refuse(IoOp::Open, path, open).await
         };
-        let ((fd, len), other) = self.timed(IoOp::Open, path, opening).await?;
+        let (id, (fd, len), other) = self.timed(IoOp::Open, path, opening).await?;
         let volume = volumes.opened(path, other);
         let failed = |source| IoError::new(IoOp::Open, path, source);
         let _opening = self.io.begin().map_err(failed)?;
@@ -320,12 +320,20 @@ impl Disk for RealDisk {
             None => Err(io::Error::other("the shard has ended")),
         };
         let handle = handle.map_err(failed)?;
-        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, how, len))
+        Ok(RealFile::new(Rc::clone(&self.io), volume, path, handle, how, len).with_id(id))
     }
 
     async fn list(&self, dir: &Path) -> Result<Vec<(OsString, bool)>, IoError> {
         self.timed(IoOp::List, dir, self.io.volumes.ops(dir).run_io(IoOp::List, dir, fileops::list))
             .await
+    }
+
+    /// Not timed, so that the I/O statistics of an idle engine stay unchanged.
+    async fn look_up(&self, paths: Vec<PathBuf>) -> Vec<Lookup> {
+        let Some(first) = paths.first() else { return Vec::new() };
+        let (ops, count) = (self.io.volumes.ops(first), paths.len());
+        let found = ops.run(move || paths.iter().map(|path| identity::look_up(path)).collect());
+        found.await.unwrap_or_else(|_| vec![Lookup::Unknown; count])
     }
 
     async fn create_dir(&self, dir: &Path) -> Result<(), IoError> {

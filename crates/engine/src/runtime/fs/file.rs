@@ -7,7 +7,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use corelog_io::task::then;
-use corelog_io::{BLOCK, File, IoError, IoOp, Open, Spawn};
+use corelog_io::{BLOCK, File, FileId, IoError, IoOp, Open, Spawn};
 use rustix::fs::FlockOperation;
 
 use super::disk::{Phase, ShardIo};
@@ -17,6 +17,7 @@ use super::handle::Handle;
 use super::inflight::{Flight, InFlight};
 use super::shared_sync::SharedSync;
 use super::sync_method::SyncMethod;
+use super::synced_blocks::SyncedBlocks;
 use super::transfer::{Whole, read_all};
 use super::volume::Volume;
 use super::writer::Plan;
@@ -35,6 +36,7 @@ use crate::runtime::memory::buffer::RealBytes;
 /// [`Runtime::detached`]: crate::runtime::choice::Runtime::detached
 pub(crate) struct RealFile {
     file: Rc<OpenFile>,
+    id: Option<FileId>,
 }
 
 /// What all operations on a file share; the last one closes it.
@@ -51,6 +53,7 @@ struct OpenFile {
     volume: Rc<Volume>,
     flights: InFlight,
     shared_sync: SharedSync,
+    synced_blocks: SyncedBlocks,
 }
 
 /// What an operation holds while it runs. The order of the fields is the order of the drops: the
@@ -83,8 +86,13 @@ impl RealFile {
             volume,
             flights,
             shared_sync: SharedSync::default(),
+            synced_blocks: SyncedBlocks::default(),
         };
-        RealFile { file: Rc::new(file) }
+        RealFile { file: Rc::new(file), id: None }
+    }
+
+    pub(super) fn with_id(self, id: Option<FileId>) -> RealFile {
+        RealFile { id, ..self }
     }
 
     fn running(&self) -> io::Result<Running> {
@@ -204,7 +212,7 @@ impl File for RealFile {
         check_blocks(at, bytes.as_ref().len()).map_err(failed)?;
         let running = self.running().map_err(failed)?;
         let operation = running.timed(IoOp::Write, Some(at));
-        let plan = running.plan(&bytes);
+        let plan = running.plan(&bytes, at);
         let method = plan.method;
         let write = async move {
             let written = running.write(plan, bytes, at).await;
@@ -235,7 +243,8 @@ impl File for RealFile {
             let outcome = match begun {
                 Ok(running) => {
                     let operation = running.timed(IoOp::Write, Some(at));
-                    let write = contained(running.write(running.plan(&bytes), bytes, at)).await;
+                    let plan = running.plan(&bytes, at);
+                    let write = contained(running.write(plan, bytes, at)).await;
                     let outcome = write.unwrap_or_else(|panic| Err(io::Error::other(panic)));
                     operation.ended(outcome.is_err());
                     drop((running, file));
@@ -275,11 +284,16 @@ impl File for RealFile {
     }
 
     async fn set_len(&self, len: u64) -> Result<(), IoError> {
+        self.file.synced_blocks.clear();
         self.on_file_thread(IoOp::SetLen, move |fd| retry(|| rustix::fs::ftruncate(fd, len))).await
     }
 
     fn device(&self) -> u64 {
         self.file.volume.device
+    }
+
+    fn id(&self) -> Option<FileId> {
+        self.id
     }
 
     async fn is_linked(&self) -> Result<bool, IoError> {
@@ -369,13 +383,19 @@ impl Running {
         &self.file.shared_sync
     }
 
+    pub(super) fn synced_blocks(&self) -> &SyncedBlocks {
+        &self.file.synced_blocks
+    }
+
     /// Keeps the descriptor open until the result is dropped.
     pub(super) fn keep_open(&self) -> impl Sized + use<> {
         Rc::clone(&self.file)
     }
 
-    fn plan(&self, bytes: &RealBytes) -> Plan {
-        self.volume().writer.plan(self.file.how, bytes.as_ref().len())
+    fn plan(&self, bytes: &RealBytes, at: u64) -> Plan {
+        let len = bytes.as_ref().len();
+        let is_overwrite = self.synced_blocks().covers(&(at..at + len as u64));
+        self.volume().writer.plan(self.file.how, len, is_overwrite)
     }
 
     async fn write(&self, plan: Plan, bytes: RealBytes, at: u64) -> io::Result<()> {

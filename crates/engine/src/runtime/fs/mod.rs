@@ -5,14 +5,15 @@
 //! | `disk`, `file` | the `corelog-io` traits, implemented |
 //! | `handle` | single I/O calls on either runtime |
 //! | `writer`, `sync_method` | the ways to write durably, and the choice between them |
-//! | `shared_sync` | the sync after a write |
+//! | `shared_sync`, `synced_blocks` | the sync after a write, and the blocks that have had one |
 //! | `file_system` | what is safe on each kind of file system |
 //! | `volume` | keeps file systems from delaying each other |
 //! | `transfer` | retries short reads and writes |
 //! | `inflight` | counts operations in flight |
 //! | `file_threads`, `fileops`, `fd` | the thread pool and its blocking calls |
+//! | `identity` | tells whether a path still refers to the same file |
 //! | `near` | opens and closes files on the shard when that cannot block |
-//! | `direct` | the O_DIRECT probe at startup |
+//! | `direct`, `page_cache` | the O_DIRECT probe at startup |
 
 pub(super) mod direct;
 pub(super) mod disk;
@@ -22,10 +23,13 @@ pub(super) mod file_system;
 pub(super) mod file_threads;
 pub(super) mod fileops;
 pub(super) mod handle;
+mod identity;
 pub(super) mod inflight;
 pub(super) mod near;
+mod page_cache;
 mod shared_sync;
 pub(super) mod sync_method;
+mod synced_blocks;
 pub(super) mod transfer;
 pub(super) mod volume;
 pub(super) mod writer;

@@ -96,8 +96,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             || (!self.appender.borrow().ends_in_journal() && self.shared.has_just_sent())
     }
 
-    /// The appender has nothing to do: gives its answers, and tells those who wait for the partition.
+    /// Runs when the appender has no further action: sends its acknowledgements and wakes the waiting polls.
     fn settle(self: &Rc<Self>) {
+        let unsynced = self.appender.borrow().unsynced();
+        self.shared.track_unsynced(self, unsynced);
         if self.defers_answers() {
             self.answer_soon();
         } else {
@@ -390,7 +392,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         self.shared.lost_time(&self.view.place, self.appender.borrow().last_timestamp());
         let is_first = self.appender.borrow().fault().is_none();
         // A lost journal or directory stays the cause.
-        let condition = self.view.status.condition().max(Condition::Poisoned);
+        let condition = self.view.status.conditions().fault().unwrap_or(Condition::Poisoned);
         self.set_condition(condition, true);
         let fault = Arc::new(Fault { since_us, error, condition });
         self.appender.borrow_mut().poison(Arc::clone(&fault));

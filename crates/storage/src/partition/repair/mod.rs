@@ -95,6 +95,13 @@ impl<P: Platform> Repairer<P> {
         self.has_peers() && self.state.borrow().expects_repair(segment)
     }
 
+    /// Continues after a condition that refused maintenance has ended.
+    pub(super) fn resume(self: &Rc<Self>) {
+        self.fill_holes();
+        self.record_damage_soon();
+        self.start();
+    }
+
     /// Starts the repairs that a replica's source and visible end now allow.
     pub(super) fn fill_holes(self: &Rc<Self>) {
         if self.state.borrow_mut().awaited.take_if(|end| *end <= self.log.visible.get()).is_some() {
@@ -110,6 +117,8 @@ impl<P: Platform> Repairer<P> {
                     this.state.borrow_mut().is_surveyed = true;
                     this.learn_last_timestamp();
                     this.start();
+                } else {
+                    this.state.borrow_mut().is_survey_started = false;
                 }
             });
         }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_io::Clock;
-use corelog_storage::{AcceptedLoss, Condition, LogError, PollError, RepairSource, SourceError};
+use corelog_storage::{
+    AcceptedLoss, Condition, LogError, Operation, PollError, RepairSource, SourceError, Verdict,
+};
 
 use super::*;
 
@@ -174,5 +176,22 @@ fn a_replica_is_refilling_while_another_may_hold_what_it_lacks() {
         wait(&sim, 10).await;
         assert_eq!(state(), (Condition::Serving, 0));
         assert_eq!(holes(&log).await.last(), Some(&(26, 30)));
+    });
+}
+
+#[test]
+fn a_more_severe_condition_does_not_hide_a_stricter_verdict() {
+    let sim = Sim::new(1);
+    sim.run(async {
+        let log = expect(&open_replica(&sim).await.0, 0, 30).await;
+        log.set_visible(30);
+        log.set_repair_source(Some(Arc::new(Peer(|_| Some(SourceError::Behind)))));
+        log.end_waits();
+        let stats = log.stats();
+        assert_eq!(stats.condition, Condition::Stopping);
+        for operation in [Operation::Ready, Operation::HandOver] {
+            assert!(matches!(stats.condition.verdict(operation), Verdict::Wait(_)));
+            assert_eq!(stats.verdict(operation), Verdict::Fail(Condition::Refilling));
+        }
     });
 }

@@ -87,6 +87,7 @@ impl World {
         match condition {
             Condition::Reconciling | Condition::Starting | Condition::Closed => {}
             Condition::Refilling => unreachable!("it needs a replica; `replica/holes.rs` has it"),
+            Condition::FilesRemoved => unreachable!("the engine's `removed_files.rs` has it"),
             Condition::Serving => node = self.start().await,
             Condition::NoStore => node.log = crate::common::open(self.sim.platform(), config).await,
             Condition::Stopping => {
@@ -224,7 +225,7 @@ fn every_operation_follows_the_table_in_every_condition() {
     let mut wrong = Vec::new();
     for (position, &condition) in Condition::ALL.iter().enumerate() {
         assert_eq!(condition as usize, position);
-        if condition == Condition::Refilling {
+        if let Condition::Refilling | Condition::FilesRemoved = condition {
             continue;
         }
         for operation in

@@ -1,0 +1,107 @@
+//! Detects that the files which receive a partition's appends were removed, moved or replaced.
+//!
+//! Writes to such a file still succeed, but the next recovery would not find them. An open partition
+//! never renames or removes its active segment, so that path must always refer to the same file. The
+//! lookup also covers every directory above it.
+
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use corelog_io::{Disk, IoError, IoOp, Lookup, Platform};
+
+use super::host::Host;
+use super::{Inner, Partition};
+use crate::batch::Answer;
+use crate::condition::Condition;
+use crate::notice::Notice;
+
+impl<P: Platform, A: Answer> Partition<P, A> {
+    /// Sets or clears [`Condition::FilesRemoved`] for `partitions`, which should share a
+    /// [device](Self::device), with one request to the disk. It also applies the last result of
+    /// [`Journal::check_file`](crate::Journal::check_file). Cancel-safe.
+    pub async fn check_files(partitions: &[Self]) {
+        let (watched, paths): (Vec<_>, Vec<_>) = partitions
+            .iter()
+            .filter_map(|it| {
+                Some(((&it.inner, it.inner.active_segment()), it.inner.watched_path()?))
+            })
+            .unzip();
+        let Some((first, _)) = watched.first() else { return };
+        let found = first.shared.platform().disk().look_up(paths).await;
+        for ((inner, segment), found) in watched.into_iter().zip(found) {
+            // A segment that was sealed meanwhile may have been deleted, evicted or repaired.
+            if inner.active_segment() == segment {
+                inner.apply_lookup(found);
+            }
+        }
+    }
+
+    /// True in [`Condition::FilesRemoved`].
+    pub fn has_removed_files(&self) -> bool {
+        self.inner.view.status.holds(Condition::FilesRemoved)
+    }
+
+    /// The [device](corelog_io::File::device) of its files, if that is known.
+    pub fn device(&self) -> Option<u64> {
+        self.inner.device
+    }
+}
+
+impl<P: Platform, A: Answer> Inner<P, A> {
+    fn active_segment(&self) -> u64 {
+        self.view.segments.borrow().active()
+    }
+
+    /// The path that must exist. A failed recovery may not have created an empty active segment, or
+    /// the directory of an empty log.
+    fn watched_path(&self) -> Option<PathBuf> {
+        let end = self.appender.borrow().written();
+        if self.view.status.holds(Condition::DirectoryLost) {
+            None
+        } else if self.device.is_some() || end.position > 0 {
+            Some(self.view.log_path(self.active_segment()))
+        } else {
+            (end.next_offset > 0).then(|| self.view.place.dir.clone())
+        }
+    }
+
+    /// Fails if the active segment is not at its path. After a roll, no later check would detect that.
+    pub(super) async fn check_before_roll(self: &Rc<Self>) -> Result<(), IoError> {
+        let paths = Vec::from_iter(self.watched_path());
+        let found = self.shared.platform().disk().look_up(paths).await;
+        found.into_iter().try_for_each(|found| self.expect_active(found))
+    }
+
+    /// Fails if what was `found` at the active segment's path is not that segment.
+    pub(super) fn expect_active(self: &Rc<Self>, found: Lookup) -> Result<(), IoError> {
+        if found.is_removed(self.file_id.get()) != Some(true) {
+            return Ok(());
+        }
+        self.apply_lookup(found);
+        let path = self.view.log_path(self.active_segment());
+        Err(IoError::other(IoOp::Open, path, Condition::FilesRemoved))
+    }
+
+    fn apply_lookup(self: &Rc<Self>, found: Lookup) {
+        let journal = self.link.as_ref().and_then(|link| link.journal.removed_path());
+        match (found.is_removed(self.file_id.get()), journal) {
+            (Some(true), _) => self.set_removed(self.watched_path().as_deref()),
+            (None, None) => {}
+            (_, journal) => self.set_removed(journal.as_deref()),
+        }
+    }
+
+    fn set_removed(self: &Rc<Self>, path: Option<&Path>) {
+        let (status, is_removed) = (&self.view.status, path.is_some());
+        // A deletion, purge or truncation closes the partition before it changes the files.
+        if status.holds(Condition::Closed) || status.holds(Condition::FilesRemoved) == is_removed {
+            return;
+        }
+        self.shared.tell(&path.map_or(Notice::FilesReturned, Notice::FilesRemoved));
+        Rc::clone(self).set_conditions(&[(Condition::FilesRemoved, is_removed)]);
+        if !is_removed {
+            self.tiering.iter().for_each(|tiering| tiering.schedule_all());
+            self.repairer.get().into_iter().for_each(|repairer| repairer.resume());
+        }
+    }
+}
