@@ -1,6 +1,7 @@
 //! How an engine is opened.
 
 mod journal;
+mod syncs;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -52,6 +53,7 @@ pub struct EngineBuilder {
     pinning: Pinning,
     polling: Polling,
     sync_method: Option<SyncMethod>,
+    sync_interval: Option<Duration>,
     huge_pages: bool,
     prefault: bool,
     direct_io: DirectIo,
@@ -88,7 +90,7 @@ pub struct OpenSummary {
     /// The limits in force, after scaling to the machine.
     pub limits: Limits,
     /// True if the file system does not support O_DIRECT and the engine uses the page cache, as
-    /// [`DirectIo::Preferred`] allows, or if btrfs buffers the writes. Memory use and speed then depend
+    /// [`DirectIo::Preferred`] allows, or if it buffers the writes. Memory use and speed then depend
     /// on the kernel.
     pub without_direct_io: bool,
     /// The runtime of the shards.
@@ -117,6 +119,7 @@ impl EngineBuilder {
             pinning: Pinning::default(),
             polling: Polling { spin: Duration::ZERO, anticipate: true },
             sync_method: None,
+            sync_interval: Some(Self::DEFAULT_SYNC_INTERVAL),
             huge_pages: true,
             prefault: false,
             direct_io: DirectIo::default(),
@@ -189,13 +192,6 @@ impl EngineBuilder {
     /// It has no effect where [`spin`](Self::spin) has none.
     pub fn anticipate(mut self, anticipate: bool) -> Self {
         self.polling.anticipate = anticipate;
-        self
-    }
-
-    /// Fixes how writes are made durable. By default each shard uses the method that it measures to be fastest.
-    /// On a file system where `method` is not [known to be safe](SyncMethod::safe_at), a sync follows each write instead.
-    pub fn sync_method(mut self, method: SyncMethod) -> Self {
-        self.sync_method = Some(method);
         self
     }
 
@@ -357,7 +353,7 @@ impl EngineBuilder {
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
         refuse_incomplete(&dir)?;
         restore::refuse_incomplete(&dir)?;
-        let lock = DirLock::take(&dir)?;
+        let lock = DirLock::take_with(&dir, role.is_replica)?;
 
         let events = Events::new(dir.root(), self.slow_io);
         let fitted = resources.fit(self.limits.clone(), count);
@@ -475,8 +471,8 @@ impl EngineBuilder {
             return Err(InvalidLimit { option: "replica", value: 1, allowed });
         }
         let ownership = Arc::default();
-        let mut role =
-            Role { is_replica: self.replica || self.rules.state_machine, ..Role::default() };
+        let is_replica = self.replica || self.rules.state_machine;
+        let mut role = Role { is_replica, sync_interval: self.sync_interval, ..Role::default() };
         if let Some(tier) = &self.tier {
             let config = tier.config(resources.memory_bytes, shards)?;
             role.tier = Some((Arc::clone(&tier.store), Arc::clone(&ownership), config));

@@ -15,3 +15,4 @@ mod space;
 #[path = "../real/support.rs"]
 mod support;
 mod sync_methods;
+mod traced_syncs;

@@ -2,13 +2,29 @@
 //! asked for it, the page cache, said aloud.
 
 use std::fs;
+use std::process::Command;
 
 use corelog::error::{DirectIoError, OpenError, StartError};
 use corelog::machine::DirectIo;
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::fuse::{Answer, Disk, Op, Rule};
+use corelog_testkit::small_disk;
 
 use crate::support::{P, Sent, assert_same, batch, builder, fresh_dir, poll_all};
+
+/// ext4 with `data=journal` accepts O_DIRECT and buffers the writes, as btrfs does on some kernels.
+#[test]
+fn direct_writes_that_are_buffered_are_reported() {
+    for (option, is_buffered) in [("data=ordered", false), ("data=journal", true)] {
+        let dir = fresh_dir(&format!("buffered_direct_io_{is_buffered}"));
+        let (point, _disk) = small_disk::on_sectors(&dir, "ext4", &["-O", "has_journal"], 64, 512);
+        let device = small_disk::run(Command::new("findmnt").args(["-no", "SOURCE"]).arg(&point));
+        small_disk::run(Command::new("umount").arg(&point));
+        small_disk::run(Command::new("mount").args(["-o", option, &device]).arg(&point));
+        let engine = builder(&point.join("data"), 1).open().unwrap();
+        assert_eq!(engine.opened().without_direct_io, is_buffered);
+    }
+}
 
 #[test]
 fn it_is_refused_by_name_or_goes_on_aloud() {

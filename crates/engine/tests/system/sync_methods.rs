@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use corelog::machine::{Runtime, SyncMethod};
 use corelog::{Ack, TopicConfig};
 use corelog_testkit::small_disk::{self, Mounted};
+use corelog_testkit::wait::until;
 
 use crate::support::{P, Sent, assert_same, batch, builder, create_topic, fresh_dir, poll_all};
 
@@ -73,10 +74,27 @@ fn on_xfs_a_durable_append_costs_one_flush() {
     check_journalled("xfs", &[]);
 }
 
+#[test]
+fn by_default_a_lone_append_becomes_durable_without_a_flush() {
+    let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_timer"), "xfs", &[], 400, 512);
+    let open = || builder(&point.join("data"), 1).open().unwrap();
+    let engine = open();
+    let (client, bytes) = (engine.client(), batch(1, 1, 100));
+    create_topic(&client, TopicConfig::default());
+    let appended = client.append_blocking(P, bytes.clone(), Ack::Appended).unwrap();
+    let age_us = || client.totals_blocking().unwrap().shards[0].unsynced_age_us;
+    until("the timed sync", age_us, |age_us| *age_us == 0);
+    disk.cut_power();
+    drop((client, engine));
+    disk.remount();
+    assert_same(P, &[Sent { bytes, appended }], &poll_all(&open().client(), P, 0, 1 << 20));
+}
+
 /// Few kernels can shut a btrfs down, so only the flushes show durability.
 #[test]
 fn on_btrfs_every_durable_append_is_flushed() {
     let (point, disk) = small_disk::on_sectors(&fresh_dir("sync_btrfs"), "btrfs", &[], 800, 4096);
+    assert_eq!(SyncMethod::safe_at(&point), [SyncMethod::WriteThenSync]);
     check(&disk, ANY_FLUSHES_EACH, |_| (), |case| point.join(case));
 }
 

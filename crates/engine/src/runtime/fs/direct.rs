@@ -9,7 +9,8 @@ use corelog_io::BLOCK;
 use rustix::fs::{MemfdFlags, Mode, OFlags};
 
 use super::file_system::{FileSystem, Kind};
-use crate::data_dir::is_full;
+use super::page_cache::buffers_writes;
+use crate::data_dir::{CATALOG_FILE, is_full, is_read_only};
 
 /// What to do on a file system that refuses O_DIRECT.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -56,8 +57,7 @@ pub enum DirectIoError {
         /// The operating system's error.
         source: io::Error,
     },
-    /// The probe failed for another reason, such as a missing directory or a read-only, full or
-    /// failing disk.
+    /// The probe failed for another reason, such as a missing directory or a failing disk.
     #[error("cannot {step} a probe file in {dir}: {source}")]
     Failed {
         /// The data directory.
@@ -96,19 +96,22 @@ fn failed(dir: &Path, step: &'static str, source: io::Error) -> DirectIoError {
 /// whether the flag is accepted. There, and without O_DIRECT, glommio gets a file in memory.
 fn attempt(dir: &Path, direct: bool) -> Result<Probed, (&'static str, io::Error)> {
     let flag = if direct { OFlags::DIRECT } else { OFlags::empty() };
-    let (file, suits_glommio) = match round_trip(dir, flag) {
-        Err((_, error)) if is_full(&error) => {
+    let (file, is_direct_probe) = match round_trip(dir, flag) {
+        Err((_, error)) if is_full(&error) || is_read_only(dir) => {
+            // A read-only directory may have no lock file.
+            let name = if is_full(&error) { "LOCK" } else { CATALOG_FILE };
             let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | flag;
-            let lock = rustix::fs::open(dir.join("LOCK"), flags, Mode::empty());
-            (lock.map_err(|e| ("open", e.into()))?, false)
+            let existing = rustix::fs::open(dir.join(name), flags, Mode::empty());
+            (existing.map_err(|e| ("open", e.into()))?, false)
         }
         file => (file?, direct),
     };
     let home = FileSystem::of(&file);
-    let release = rustix::system::uname().release().to_string_lossy().into_owned();
-    let is_buffered = |flags| home.kind.buffers_direct_writes(flags, &release);
-    let bypasses_cache = direct && !rustix::fs::ioctl_getflags(&file).is_ok_and(is_buffered);
-    let file = if suits_glommio { file } else { memory_file().map_err(|error| ("open", error))? };
+    // This overwrites the probe's own file. Without one, accepting the flag has to suffice.
+    let is_buffered = || is_direct_probe && buffers_writes(&file).unwrap_or(false);
+    let bypasses_cache = direct && !(home.kind.may_buffer_direct_writes() && is_buffered());
+    let file =
+        if is_direct_probe { file } else { memory_file().map_err(|error| ("open", error))? };
     Ok(Probed { direct, bypasses_cache, home, file })
 }
 

@@ -3,8 +3,6 @@
 use std::os::fd::AsFd;
 use std::path::Path;
 
-use rustix::fs::IFlags;
-
 const EXT: u32 = 0x0000_EF53;
 const XFS: u32 = 0x5846_5342;
 const BTRFS: u32 = 0x9123_683E;
@@ -30,11 +28,10 @@ impl Kind {
         self.0 == Some(EXT)
     }
 
-    /// Whether `O_DSYNC` and `RWF_DSYNC` are known to make every kind of write durable. FUSE, for one, sends no sync
-    /// for an asynchronous direct write, and an overlay may be on top of anything. Add a file system only together
-    /// with its case in `tests/system/sync_methods.rs`.
+    /// Whether `O_DSYNC` and `RWF_DSYNC` are trusted to make an overwrite of synced blocks durable. btrfs allocates
+    /// new blocks for every write, FUSE sends no sync for an asynchronous one, and an overlay may be on top of anything.
     pub(super) fn honours_dsync(self) -> bool {
-        matches!(self.0, Some(EXT | XFS | BTRFS))
+        matches!(self.0, Some(EXT | XFS))
     }
 
     /// Whether a write may block a thread of its own. On FUSE such a write holds the file's lock until it completes,
@@ -43,14 +40,10 @@ impl Kind {
         self.0.is_some_and(|magic| magic != FUSE)
     }
 
-    /// Whether this `release` of Linux passes `O_DIRECT` writes to a file with `flags` through the page cache.
-    /// btrfs does that to checksummed files from 6.15 on. Since 7.3 it copies the bytes instead.
-    pub(super) fn buffers_direct_writes(self, flags: IFlags, release: &str) -> bool {
-        let version: Vec<u32> =
-            release.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
-        self.0 == Some(BTRFS)
-            && !flags.contains(IFlags::NOCOW)
-            && (vec![6, 15]..vec![7, 3]).contains(&version)
+    /// Whether it may accept `O_DIRECT` and still write through the page cache. btrfs does that to checksummed files
+    /// on some kernels, and ext4 with `data=journal`.
+    pub(super) fn may_buffer_direct_writes(self) -> bool {
+        matches!(self.0, Some(EXT | BTRFS))
     }
 
     pub(super) fn name(self) -> String {
@@ -91,21 +84,5 @@ impl FileSystem {
     pub(super) fn of(file: impl AsFd) -> FileSystem {
         let device = rustix::fs::fstat(&file).map_or(0, |stat| stat.st_dev);
         FileSystem { device, kind: Kind::of(file) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn some_kernels_buffer_direct_writes_to_checksummed_btrfs_files() {
-        for (release, buffers) in
-            [("6.8.0-9", false), ("6.15.0", true), ("7.2-rc1", true), ("7.3.0", false)]
-        {
-            let on = |magic, flags| Kind(Some(magic)).buffers_direct_writes(flags, release);
-            assert_eq!(on(BTRFS, IFlags::empty()), buffers, "{release}");
-            assert!(!on(BTRFS, IFlags::NOCOW) && !on(EXT, IFlags::empty()));
-        }
     }
 }

@@ -7,13 +7,15 @@ use super::file_system::Kind;
 /// How a write that must be durable reaches the device. Which method is fastest depends on the drive and on how busy
 /// the CPUs are. By default each shard measures those that are [safe](Self::safe_at) as it writes; see
 /// [`EngineBuilder::sync_method`](crate::EngineBuilder::sync_method).
+///
+/// `O_DSYNC` is relied on only for a direct overwrite of blocks that were written and then synced, on ext4 and XFS.
+/// Small durable appends are such writes. Every other durable write is followed by `fdatasync`, whatever the method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum SyncMethod {
     /// One write with `O_DSYNC` semantics, submitted by the runtime. It needs the least CPU.
     Dsync,
-    /// A write, then `fdatasync`. This is faster on some consumer drives. Without `O_DIRECT`, `Dsync` replaces it
-    /// where that is safe.
+    /// A write, then `fdatasync`. This is faster on some consumer drives.
     WriteThenSync,
     /// A blocking `O_DSYNC` write on another thread. It does not wait for the kernel worker that completes
     /// asynchronous writes, which a busy CPU delays by milliseconds.
@@ -25,9 +27,8 @@ impl SyncMethod {
     pub const ALL: &[SyncMethod] =
         &[SyncMethod::Dsync, SyncMethod::WriteThenSync, SyncMethod::Thread];
 
-    /// The methods that are known to make a write durable on the file system of `path`, which must exist. These are
-    /// all methods on ext4, XFS and btrfs, and only [`WriteThenSync`](Self::WriteThenSync) elsewhere. The engine uses
-    /// no other method there, even if one is named.
+    /// The methods that are known to make an overwrite of synced blocks durable on the file system of `path`, which
+    /// must exist. These are all methods on ext4 and XFS, and only [`WriteThenSync`](Self::WriteThenSync) elsewhere.
     pub fn safe_at(path: &Path) -> &'static [SyncMethod] {
         if Kind::at(path).honours_dsync() { Self::ALL } else { &[SyncMethod::WriteThenSync] }
     }

@@ -1,5 +1,9 @@
 //! Performs a shard's writes to one device, each by the fastest [`SyncMethod`] that is safe there.
 //!
+//! Kernels have repeatedly omitted the sync that `O_DSYNC` and `RWF_DSYNC` request. These flags are therefore trusted
+//! only for overwriting blocks that were written and then synced with `fdatasync`, on ext4 and XFS. Every other
+//! durable write is followed by `fdatasync`. [`WriteOptions::syncs`] is the only place that decides this.
+//!
 //! Writes that need no sync have the choice of a thread too: on newly allocated blocks they also wait for the
 //! kernel's worker.
 
@@ -28,13 +32,15 @@ const DEPTH: [usize; 2] = [16, 4];
 /// A small and a large write without a sync cannot gain from a thread while they are faster than this.
 const CONTENT_US: [u64; 2] = [1_000, 2_500];
 
-/// What makes a file's writes durable.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Syncs {
+/// What makes a write durable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Syncs {
     Never,
+    /// An `fdatasync` follows it, whatever the method.
+    Fdatasync,
     /// The descriptor has `O_DSYNC`.
     ByDescriptor,
-    /// Each write has `RWF_DSYNC`, or is followed by a sync.
+    /// It has `RWF_DSYNC`, unless the method is [`WriteThenSync`].
     PerWrite,
 }
 
@@ -43,9 +49,7 @@ pub(in crate::runtime) struct WriteOptions {
     runtime: Runtime,
     /// `None` chooses by measurement.
     method: Option<SyncMethod>,
-    /// Files have `O_DIRECT`.
-    is_direct: bool,
-    /// See [`Kind::honours_dsync`].
+    /// Files have `O_DIRECT`, and their file system [honours the flags](Kind::honours_dsync).
     trusts_dsync: bool,
     /// See [`Kind::allows_blocking_writes`].
     may_use_thread: bool,
@@ -62,8 +66,9 @@ impl WriteOptions {
         kind: Kind,
         cpus: CpuSet,
     ) -> WriteOptions {
-        let (trusts_dsync, may_use_thread) = (kind.honours_dsync(), kind.allows_blocking_writes());
-        WriteOptions { runtime, method, is_direct, trusts_dsync, may_use_thread, cpus }
+        let trusts_dsync = is_direct && kind.honours_dsync();
+        let may_use_thread = kind.allows_blocking_writes();
+        WriteOptions { runtime, method, trusts_dsync, may_use_thread, cpus }
     }
 
     /// The options for a further file system. A file is opened with `self` before its file system is known, so these
@@ -73,27 +78,31 @@ impl WriteOptions {
         WriteOptions { trusts_dsync, may_use_thread: kind.allows_blocking_writes(), ..self }
     }
 
-    pub(super) fn syncs(&self, how: Open) -> Syncs {
+    fn syncs(&self, how: Open, overwrites_synced_blocks: bool) -> Syncs {
         match (self.method, self.runtime) {
             _ if !how.dsync => Syncs::Never,
-            _ if !self.trusts_dsync => Syncs::PerWrite,
-            // In the page cache, a sync of the whole file also waits for later writes.
-            _ if !self.is_direct => Syncs::ByDescriptor,
-            (Some(WriteThenSync), _) => Syncs::PerWrite,
+            _ if !(self.trusts_dsync && overwrites_synced_blocks) => Syncs::Fdatasync,
+            // A short file is opened for a single write, so it would gain nothing from the flags.
+            _ if how.short => Syncs::Fdatasync,
+            (Some(WriteThenSync), _) => Syncs::Fdatasync,
             // glommio cannot set a write's flags.
             (_, Runtime::Glommio) => Syncs::ByDescriptor,
-            _ if how.short => Syncs::ByDescriptor,
             _ => Syncs::PerWrite,
         }
+    }
+
+    /// Whether some writes to the file need `O_DSYNC` on its descriptor.
+    pub(super) fn opens_with_dsync(&self, how: Open) -> bool {
+        self.syncs(how, true) == Syncs::ByDescriptor
     }
 
     fn methods(&self, syncs: Syncs) -> &'static [SyncMethod] {
         // On epoll every write is on a thread already.
         let tries_thread = self.may_use_thread && self.runtime != Runtime::Epoll;
         match (self.method, tries_thread, syncs) {
-            (.., Syncs::PerWrite) if !self.trusts_dsync => &[WriteThenSync],
-            (Some(Thread), ..) => &[Thread],
-            (Some(WriteThenSync), _, Syncs::PerWrite) => &[WriteThenSync],
+            (Some(Thread), ..) if self.may_use_thread || syncs == Syncs::Never => &[Thread],
+            (None, true, Syncs::Fdatasync) => &[WriteThenSync, Thread],
+            (.., Syncs::Fdatasync) => &[WriteThenSync],
             (None, false, Syncs::PerWrite) => &[Dsync, WriteThenSync],
             (Some(_), ..) | (None, false, _) => &[Dsync],
             (None, _, Syncs::PerWrite) => SyncMethod::ALL,
@@ -105,7 +114,7 @@ impl WriteOptions {
 pub(super) struct Writer {
     options: WriteOptions,
     /// By [`Syncs`], for small and for large writes.
-    choosers: [[RefCell<Chooser>; 2]; 3],
+    choosers: [[RefCell<Chooser>; 2]; 4],
     writes: InFlight,
     /// Each serves one write at a time. The one that was used last comes first, so that the others end.
     idle_threads: RefCell<Vec<IoThreads>>,
@@ -122,15 +131,17 @@ pub(super) struct Plan {
 
 impl Writer {
     pub(super) fn new(options: WriteOptions) -> Writer {
-        let choosers = [Syncs::Never, Syncs::ByDescriptor, Syncs::PerWrite].map(|syncs| {
+        let all = [Syncs::Never, Syncs::Fdatasync, Syncs::ByDescriptor, Syncs::PerWrite];
+        let choosers = all.map(|syncs| {
             let content_us = if syncs == Syncs::Never { CONTENT_US } else { [0; 2] };
             content_us.map(|us| RefCell::new(Chooser::new(options.methods(syncs), us)))
         });
         Writer { options, choosers, writes: InFlight::default(), idle_threads: RefCell::default() }
     }
 
-    pub(super) fn plan(&self, how: Open, len: usize) -> Plan {
-        let (syncs, size) = (self.options.syncs(how), usize::from(len > SMALL_BYTES));
+    pub(super) fn plan(&self, how: Open, len: usize, overwrites_synced_blocks: bool) -> Plan {
+        let syncs = self.options.syncs(how, overwrites_synced_blocks);
+        let size = usize::from(len > SMALL_BYTES);
         let measured = (self.writes.count() < DEPTH[size]).then_some(size);
         let method = match (measured, self.options.methods(syncs)[0]) {
             (Some(size), _) => self.choosers[syncs as usize][size].borrow().next(),
@@ -149,7 +160,8 @@ impl Writer {
         at: u64,
     ) -> io::Result<()> {
         let began_ns = ticks();
-        let is_synced = plan.syncs == Syncs::PerWrite && plan.method != WriteThenSync;
+        let needs_fdatasync = plan.syncs == Syncs::Fdatasync || plan.method == WriteThenSync;
+        let is_synced = plan.syncs == Syncs::PerWrite && !needs_fdatasync;
         let once = async |done| {
             // What a read has returned may not be aligned, and only the handle copies it.
             if plan.method != Thread || bytes.writable().is_none() {
@@ -162,9 +174,11 @@ impl Writer {
             written
         };
         let write = write_all(bytes.as_ref().len(), once);
-        if plan.method == WriteThenSync {
+        if needs_fdatasync {
+            let synced = file.synced_blocks().begin_write(at..at + bytes.as_ref().len() as u64);
             let sync = async || file.handle().fdatasync().await;
             file.shared_sync().write_then_sync(write, sync).await?;
+            synced();
         } else {
             write.await?;
         }
@@ -190,10 +204,11 @@ mod tests {
                 let trusting = WriteOptions { trusts_dsync: true, ..home };
                 for short in [false, true] {
                     let how = Open { dsync: true, short, ..Open::default() };
-                    let used = |options: WriteOptions| options.methods(options.syncs(how));
-                    assert_eq!(used(home), [WriteThenSync]);
-                    assert_eq!(used(trusting.also_on(unknown)), [WriteThenSync]);
-                    assert!(is_direct || !used(trusting).contains(&WriteThenSync));
+                    assert_eq!(trusting.syncs(how, false), Syncs::Fdatasync);
+                    assert_eq!(home.syncs(how, true), Syncs::Fdatasync);
+                    assert_eq!(trusting.also_on(unknown).syncs(how, true), Syncs::Fdatasync);
+                    let is_fast = !short && method != Some(WriteThenSync);
+                    assert_eq!(trusting.syncs(how, true) != Syncs::Fdatasync, is_fast);
                 }
             }
         }

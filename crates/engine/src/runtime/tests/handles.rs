@@ -6,7 +6,6 @@ use corelog_io::{File, IoOp, Open};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::*;
-use crate::runtime::SyncMethod;
 
 /// The open flags of this process's descriptors on `path`, as the kernel has them.
 fn flags_of(path: &Path) -> Vec<libc::c_int> {
@@ -23,9 +22,8 @@ fn flags_of(path: &Path) -> Vec<libc::c_int> {
         .collect()
 }
 
-/// The runtime uses the one descriptor that we opened, without O_NONBLOCK, on which io_uring returns EAGAIN. Only a
-/// short file has O_DSYNC on every runtime, where that is safe; `tests/system/sync_methods.rs` counts the flushes of
-/// the others.
+/// The runtime uses the one descriptor that we opened, without O_NONBLOCK, on which io_uring returns EAGAIN.
+/// A short file never has O_DSYNC; `tests/system/traced_syncs.rs` checks how it and the others are synced.
 #[test]
 fn flags_reach_the_descriptor_that_does_the_io() {
     on_shard("flags", |platform, dir| async move {
@@ -38,7 +36,7 @@ fn flags_reach_the_descriptor_that_does_the_io() {
         let [flags] = flags_of(&path)[..] else { panic!("{:?}", flags_of(&path)) };
         for (flag, name, want) in [
             (libc::O_DIRECT, "O_DIRECT", true),
-            (libc::O_DSYNC, "O_DSYNC", SyncMethod::safe_at(&dir).contains(&SyncMethod::Dsync)),
+            (libc::O_DSYNC, "O_DSYNC", false),
             (libc::O_CLOEXEC, "O_CLOEXEC", true),
             (libc::O_RDWR, "O_RDWR", true),
             (libc::O_NONBLOCK, "O_NONBLOCK", false),

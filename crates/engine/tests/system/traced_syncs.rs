@@ -1,0 +1,190 @@
+//! Checks the rule for `O_DSYNC` and `RWF_DSYNC` against the kernel's own trace, which also shows io_uring's calls.
+
+use std::collections::{HashMap, HashSet};
+use std::fs;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use corelog::consumers::{ConsumerKey, ConsumerKind};
+use corelog::machine::{Runtime, SyncMethod};
+use corelog::{Ack, TopicConfig};
+use corelog_testkit::small_disk;
+
+use crate::support::{P, batch, builder, create_topic, fresh_dir};
+
+const EVENTS: [&str; 4] = [
+    "iomap/iomap_dio_rw_begin",
+    "iomap/iomap_iter",
+    "iomap/iomap_dio_complete",
+    "ext4/ext4_sync_file_exit",
+];
+const SMALL_APPENDS: usize = 100;
+
+#[derive(Debug)]
+enum Call {
+    Write {
+        inode: u64,
+        blocks: Range<u64>,
+        has_dsync: bool,
+    },
+    Fdatasync {
+        inode: u64,
+    },
+    /// The sync that the kernel performs for a write with `O_DSYNC`, and that some kernels omit.
+    ImplicitSync,
+    Acknowledged,
+}
+
+/// A private trace of one ext4.
+struct Trace {
+    mount: PathBuf,
+    instance: PathBuf,
+}
+
+impl Trace {
+    fn start(mount: PathBuf, file_system: &Path) -> Trace {
+        fs::create_dir(&mount).unwrap();
+        small_disk::run(Command::new("mount").args(["-t", "tracefs", "none"]).arg(&mount));
+        let device = fs::metadata(file_system).unwrap().dev();
+        let instance = mount.join(format!("instances/corelog-{}-{device}", std::process::id()));
+        fs::create_dir_all(&instance).unwrap();
+        let trace = Trace { mount, instance };
+        let filter = format!("dev == {}", libc::major(device) << 20 | libc::minor(device));
+        trace.write("trace_clock", "global");
+        for event in EVENTS {
+            trace.write(&format!("events/{event}/filter"), &filter);
+            trace.write(&format!("events/{event}/enable"), "1");
+        }
+        trace
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.instance.join(file), text).unwrap_or_else(|error| panic!("{file}: {error}"));
+    }
+
+    /// Returns the calls so far, and clears the trace.
+    fn take(&self) -> Vec<Call> {
+        let text = fs::read_to_string(self.instance.join("trace")).unwrap();
+        self.write("trace", "");
+        let (mut calls, mut last_sync_by_thread) = (Vec::new(), HashMap::new());
+        let mut transfer_by_thread = HashMap::new();
+        for line in text.lines().filter(|line| !line.starts_with('#')) {
+            let field = |name| line.split(' ').skip_while(|word| *word != name).nth(1).unwrap();
+            let hex = |name| u64::from_str_radix(&field(name)[2..], 16).unwrap();
+            let has_flag = |flag| field("flags").split('|').any(|it| it == flag);
+            let thread = line.split_once(" [").unwrap().0;
+            if line.contains("tracing_mark_write") {
+                calls.push(Call::Acknowledged);
+            } else if line.contains("ext4_sync_file_exit") {
+                last_sync_by_thread.insert(thread, calls.len());
+                calls.push(Call::Fdatasync { inode: field("ino").parse().unwrap() });
+            } else if line.contains("iomap_dio_rw_begin") {
+                last_sync_by_thread.remove(thread);
+                let blocks = hex("offset") / 4096..(hex("offset") + hex("length")) / 4096;
+                let write = Call::Write { inode: hex("ino"), blocks, has_dsync: has_flag("DSYNC") };
+                transfer_by_thread.insert(thread, write);
+            } else if line.contains("iomap_iter") {
+                // Only this event tells a blocking write from a read.
+                calls.extend(transfer_by_thread.remove(thread).filter(|_| has_flag("WRITE")));
+            } else if line.contains("iomap_dio_complete")
+                && has_flag("DSYNC")
+                && let Some(index) = last_sync_by_thread.remove(thread)
+            {
+                calls[index] = Call::ImplicitSync;
+            }
+        }
+        calls
+    }
+}
+
+impl Drop for Trace {
+    fn drop(&mut self) {
+        let _ = fs::remove_dir(&self.instance);
+        let _ = Command::new("umount").arg("-l").arg(&self.mount).status();
+    }
+}
+
+/// Panics if a call breaks the rule. Returns the number of acknowledgements that needed no fdatasync.
+fn check(calls: &[Call], runtime: Runtime) -> usize {
+    let (mut unsynced, mut synced) = (HashSet::new(), HashSet::new());
+    let (mut has_overwritten, mut has_synced, mut fast) = (false, false, 0);
+    for (index, call) in calls.iter().enumerate() {
+        let recent = &calls[index.saturating_sub(8)..=index];
+        match call {
+            Call::Write { inode, blocks, has_dsync } => {
+                let blocks = blocks.clone().map(|block| (*inode, block));
+                if *has_dsync && blocks.clone().all(|block| synced.contains(&block)) {
+                    has_overwritten = true;
+                } else {
+                    // glommio has the flag on its descriptor, so there it only must not be relied on.
+                    assert!(!has_dsync || runtime == Runtime::Glommio, "new blocks: {recent:?}");
+                    unsynced.extend(blocks);
+                }
+            }
+            Call::Fdatasync { inode } => {
+                has_synced |= unsynced.iter().any(|block| block.0 == *inode);
+                synced.extend(unsynced.extract_if(|block| block.0 == *inode));
+            }
+            Call::ImplicitSync => {}
+            Call::Acknowledged => {
+                assert!(has_overwritten || has_synced, "no fdatasync: {recent:?}");
+                fast += usize::from(!has_synced);
+                (has_overwritten, has_synced) = (false, false);
+            }
+        }
+    }
+    fast
+}
+
+fn check_runtime(runtime: Runtime) {
+    let dir = fresh_dir(&format!("traced_syncs_{runtime}"));
+    let (point, _disk) = small_disk::on_sectors(&dir, "ext4", &["-b", "4096"], 200, 512);
+    let trace = Trace::start(dir.join("tracing"), &point);
+    let methods = [None].into_iter().chain(SyncMethod::ALL.iter().copied().map(Some));
+    for (method, journal) in methods.flat_map(|it| [(it, false), (it, true)]) {
+        let case = format!("{method:?}-{journal}");
+        println!("{case}");
+        let mut builder = builder(&point.join(case), 1).runtime(runtime);
+        if journal {
+            builder = builder.journal(true).journal_bytes(4 << 20).journal_above(0);
+        }
+        let engine =
+            method.into_iter().fold(builder, |it, way| it.sync_method(way)).open().unwrap();
+        let client = engine.client();
+        let config =
+            TopicConfig { enforce_fsync: true, segment_bytes: 1 << 20, ..TopicConfig::default() };
+        create_topic(&client, config);
+        for len in [100; SMALL_APPENDS].into_iter().chain([204_800; 8]) {
+            client.append_blocking(P, batch(1, 1, len), Ack::Durable).unwrap();
+            trace.write("trace_marker", "appended");
+        }
+        for offset in 0..3 {
+            let consumer = ConsumerKey { kind: ConsumerKind::Consumer, id: 1 };
+            client.store_offset(P, consumer, offset, Ack::Durable).wait().unwrap();
+            trace.write("trace_marker", "stored");
+        }
+        engine.close_blocking().unwrap();
+        let fast = check(&trace.take(), runtime);
+        if matches!(method, Some(SyncMethod::Dsync | SyncMethod::Thread)) {
+            // The journal's zeros begin 32 blocks after its first group.
+            assert!(fast >= SMALL_APPENDS / 3, "only {fast} appends took the fast path");
+        }
+    }
+}
+
+#[test]
+fn ring_relies_on_dsync_only_for_synced_blocks() {
+    check_runtime(Runtime::Ring);
+}
+
+#[test]
+fn glommio_relies_on_dsync_only_for_synced_blocks() {
+    check_runtime(Runtime::Glommio);
+}
+
+#[test]
+fn epoll_relies_on_dsync_only_for_synced_blocks() {
+    check_runtime(Runtime::Epoll);
+}
