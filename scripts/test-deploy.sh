@@ -118,6 +118,8 @@ iggy message send --partition-id 0 shop orders first-order
 once single --backup "$volume/backup"
 eventually scrape used '^up.* 1$'
 fires started used
+sed -E 's/^(corelog_unsynced_age_seconds.*) .*/\1 61/' used.prom >unsynced.prom
+fires used unsynced SyncLagging
 stop single
 start single
 iggy message poll shop orders 0 --offset 0 | grep first-order

@@ -32,6 +32,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: A file operation hangs. The event io_hangs names the file; check its device.
+      - alert: CorelogSyncLagging
+        expr: corelog_unsynced_age_seconds > 60
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: A power failure would lose more than a minute of messages. See docs/durability.md#the-sync-timer.
       - alert: CorelogDataDamaged
         expr: corelog_damaged_segments > 0
         for: 10m

@@ -71,6 +71,8 @@ pub struct Config {
     pub memory_limit: Option<usize>,
     /// Make the buffer pools resident at startup: see [`EngineBuilder::prefault`]. Default false.
     pub prefault: bool,
+    /// How soon every message becomes durable: see [`EngineBuilder::sync_interval`]. Default 5 s.
+    pub sync_interval: Option<Duration>,
     /// What the engine may use.
     pub engine: Limits,
     /// What clients may use.
@@ -133,6 +135,7 @@ impl Config {
             runtime: None,
             memory_limit: None,
             prefault: false,
+            sync_interval: Some(EngineBuilder::DEFAULT_SYNC_INTERVAL),
             engine: Limits::default(),
             clients: ClientsMay::default(),
             metrics: None,
@@ -170,6 +173,7 @@ impl Config {
             .limits(self.engine.clone())
             .grow_cache(self.grow_cache)
             .prefault(self.prefault)
+            .sync_interval(self.sync_interval)
             .state_machine(self.cluster.listen.is_some() || corelog_cluster::is_member(&self.data))
             .accept_journal_loss(corelog_cluster::is_member(&self.data))
             .journal(self.journal)

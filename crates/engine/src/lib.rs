@@ -48,7 +48,8 @@
 //! | [`Ack::Durable`] | written and synced | power loss | yes |
 //!
 //! On a topic with `enforce_fsync`, every append is acknowledged as `Durable`, and polls return only
-//! durable messages.
+//! durable messages. On other topics, a batch becomes durable within about 5 s at any level: see
+//! [`EngineBuilder::sync_interval`].
 //!
 //! # The path of a batch
 //!

@@ -75,10 +75,12 @@ impl Engine {
         let mut contexts = Vec::new();
         for seat in seats {
             let shard = Shard::new(seat, platform.clone(), CopyOut, params.limits.clone());
+            shard.set_sync_interval(world.sync_interval);
             contexts.push(shard.context(&params.client_limits));
             platform.spawn().spawn(shard.run());
         }
         let shared = Shared::new(platform.clone(), params.limits.clone());
+        shared.set_sync_interval(world.sync_interval);
         Rc::new(Engine {
             journals: Journals::new(world, setup, &shared, shards.clone()),
             shared,

@@ -63,6 +63,7 @@ pub(crate) struct World {
     main: RefCell<Option<Waker>>,
     /// Segments roll by age, and size limits apply at every seal.
     pub(crate) eager_retention: bool,
+    pub(crate) sync_interval: Option<std::time::Duration>,
     /// The highest that the clock has ever shown.
     latest_us: Cell<u64>,
 }
@@ -91,6 +92,8 @@ impl World {
         };
         Rc::new(World {
             eager_retention: seed.is_multiple_of(2),
+            // Short, so that timed syncs meet the faults. Most seeds have none, which keeps more data unsynced.
+            sync_interval: seed.is_multiple_of(5).then(|| std::time::Duration::from_millis(40)),
             sim,
             parts: params.partitions.iter().enumerate().map(part).collect(),
             params,

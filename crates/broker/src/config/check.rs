@@ -39,6 +39,9 @@ impl Settings {
         if let Some(bytes) = config.memory_limit.filter(|bytes| *bytes < 32 << 20) {
             return Err(format!("memory_limit must be at least 32MiB, got {bytes} bytes"));
         }
+        if config.sync_interval.is_some_and(|interval| interval.as_millis() < 10) {
+            return Err("sync_interval must be at least 10ms, or off; to sync every send, create the topic with durability=persisted".to_owned());
+        }
         if config.scrub_bytes_per_second < 64 << 10 {
             return Err("scrub_bytes_per_second must be at least 64KiB; to stop scrubbing, set scrub_every to off".to_owned());
         }

@@ -64,7 +64,7 @@ impl Opt {
 pub(super) const HEADINGS: [(&str, &str); 9] = [
     ("Options", ""),
     ("Security", "root_ tls_"),
-    ("Storage", "journal scrub_ retention_"),
+    ("Storage", "sync_ journal scrub_ retention_"),
     ("Tiered storage", "tier"),
     ("Cluster", "cluster_"),
     (
@@ -134,7 +134,11 @@ macro_rules! option {
                 };
                 Ok(())
             },
-            show: |settings| settings.$($field).+.show(),
+            // Omitting an option that was turned off would bring its default back.
+            show: |settings| {
+                let none = || defaults().$($field).+.map(|_| format!("{:?}", $none));
+                settings.$($field).+.show().or_else(none)
+            },
         }
     };
     ($key:literal, $value:literal, in $wrap:ident, $($field:ident).+, $help:literal) => {
@@ -202,6 +206,8 @@ pub(super) const OPTIONS: &[Opt] = &[
         "Without O_DIRECT support: required (fail to start) or preferred (start anyway)"),
     option!("runtime", "NAME" or "auto", Option<Runtime>, broker.runtime,
         "I/O runtime: ring, glommio or epoll; by default ring, or epoll without io_uring"),
+    option!("sync_interval", "TIME" or "off", Option<Duration>, broker.sync_interval,
+        "Make every message durable about this long after it was sent; at least 10ms, or off"),
     Opt { key: "journal", value: "BOOL", set: set_journal, show: show_journal,
         help: "Share one write among small batches to many partitions: true, false or auto (when \
                it pays); by default auto in a data directory that was created without this option" },

@@ -31,6 +31,7 @@ mod shapes;
 mod stopping;
 #[path = "../support/mod.rs"]
 mod support;
+mod sync_interval;
 mod tier;
 mod tls;
 mod tokens;

@@ -148,6 +148,8 @@ pub(super) const SHARD: &[Metric<ShardStats>] = &[
         "Local segments with known damage that is neither repaired nor accepted."),
     gauge("corelog_partitions_failed", Count, |s| s.failed.len() as u64,
         "Partitions that failed to open or panicked."),
+    gauge("corelog_unsynced_age_seconds", Seconds, |s| s.unsynced_age_us,
+        "Age of the oldest batch that a power failure could lose; 0 if there is none."),
     gauge("corelog_mailbox_requests", Count, |s| s.mailbox as u64,
         "Requests in the mailbox."),
     gauge("corelog_appends_in_flight", Count, |s| s.appends_in_flight as u64,

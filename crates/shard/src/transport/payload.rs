@@ -67,6 +67,9 @@ pub struct ShardStats {
     pub poisoned: usize,
     /// Local segments in which damage was found, and neither repaired nor accepted.
     pub damaged_segments: usize,
+    /// The age of the oldest batch that is not durable yet, in microseconds, or 0 if there is none. It is an upper
+    /// bound, and leaves out poisoned partitions.
+    pub unsynced_age_us: u64,
     /// Open partitions, sorted by id. Empty if only totals were requested.
     pub partitions: Vec<(PartitionId, PartitionStats)>,
     /// The 1,024 largest consumer lags, in no order. Empty if only totals were requested.

@@ -143,6 +143,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         self.state.shared.open_as_replicas();
     }
 
+    /// See [`Shared::set_sync_interval`].
+    pub fn set_sync_interval(&self, interval: Option<std::time::Duration>) {
+        self.state.shared.set_sync_interval(interval);
+    }
+
     /// See [`Shared::use_coordinator`].
     pub fn use_coordinator(&self, slot: corelog_storage::CoordinatorSlot) {
         self.state.shared.use_coordinator(slot);

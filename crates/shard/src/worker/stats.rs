@@ -88,6 +88,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             mailbox_full: handle.found_full(),
             tasks: self.tasks.running(),
             write_bytes_in_flight: shared.bytes_in_flight(),
+            unsynced_age_us: shared.unsynced_age_us(),
             io_queues: shared.io_queues(),
             cached_bytes: shared.cached_bytes(),
             open_handles: shared.open_handles(),

@@ -26,8 +26,7 @@ impl<D: Disk, A> Appender<D, A> {
         }
         self.watermarks.raise(Ack::Written, self.written.next_offset);
         if self.config.enforce_fsync {
-            // The handle is O_DSYNC and all writes of the topic go through it: the contiguous
-            // prefix of what has landed is durable.
+            // Every write of such a topic is durable when it completes.
             self.set_durable(self.written);
         }
         self.answer();

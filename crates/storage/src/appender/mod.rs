@@ -25,6 +25,7 @@ mod scheduling;
 mod sizing;
 mod states;
 mod sync_ahead;
+mod syncing;
 mod tail;
 pub(crate) mod waiting;
 mod writes;
@@ -44,7 +45,7 @@ use self::regroup::Regroup;
 use self::routing::Route;
 pub(crate) use self::scheduling::Scheduling;
 use self::sizing::Sizing;
-use self::states::{Lifecycle, Mode, Roll, RollEvent};
+use self::states::{Lifecycle, Roll, RollEvent};
 use self::sync_ahead::SyncAhead;
 use self::tail::Tail;
 use self::waiting::{Pending, Ready, Waiter, Waiting};
@@ -505,27 +506,6 @@ impl<D: Disk, A> Appender<D, A> {
             || !self.lifecycle.is_open()
             || self.unsent_messages >= u64::from(self.config.messages_required_to_save)
             || unsent_bytes >= self.config.size_of_messages_required_to_save
-    }
-
-    /// The next batch goes to the journal when the segment is durable.
-    fn awaits_sync(&self) -> bool {
-        self.is_in(Mode::AwaitsSync)
-    }
-
-    fn sync_is_due(&self, has_file: bool) -> bool {
-        let is_wanted = self.waiting.wanted_durable() > self.durable.next_offset
-            || (self.awaits_sync() && self.written == self.appended)
-            || (has_file && self.is_sync_ahead_due());
-        // A drain of several writes needs one sync.
-        let is_early =
-            self.ends_in_journal() && self.waiting.first_durable() > self.written.next_offset;
-        !self.config.enforce_fsync
-            && !self.busy.syncing
-            // A seal syncs too. Of two syncs, one may succeed although the other has lost the data.
-            && self.roll != Roll::Sealing
-            && !is_early
-            && is_wanted
-            && self.written.next_offset > self.durable.next_offset
     }
 
     /// Nothing to copy, nothing on its way: the active file is still.

@@ -9,7 +9,20 @@ use corelog_io::{Clock, IoError, Platform, Spawn};
 
 use super::file::Files;
 use super::state::{State, Step, TICK};
-use super::{Core, JournalNotice, Member};
+use super::{Core, Journal, JournalNotice, Member};
+use crate::batch::Ack;
+use crate::resources::scheduler::{TimedLog, TimedSync, UnsyncedAge};
+
+/// The tick syncs what is written every second. The timer covers a shorter interval and a long `flush_after`.
+impl<P: Platform> TimedLog for Core<P> {
+    fn age(&self) -> &UnsyncedAge {
+        &self.unsynced_age
+    }
+
+    fn sync_all(self: Rc<Self>, _sync: TimedSync) {
+        Journal { core: self }.hurry(Ack::Durable);
+    }
+}
 
 impl<P: Platform> Core<P> {
     pub(super) fn now_us(&self) -> u64 {
@@ -27,6 +40,8 @@ impl<P: Platform> Core<P> {
             let _ = catch_unwind(AssertUnwindSafe(|| self.run(step)));
         }
         self.is_pumping.set(false);
+        let unsynced = self.state.borrow().unsynced();
+        self.shared.track_unsynced(self, unsynced);
         self.rested.raise();
     }
 

@@ -187,9 +187,14 @@ impl Ring {
         queue.push_back((position, receipt));
     }
 
+    /// Every group that has a record begins below this position.
+    pub(super) fn pushed_below(&self) -> u64 {
+        self.open.position + u64::from(!self.open.records.is_empty())
+    }
+
     /// Everything that was pushed is to reach `level`.
     pub(super) fn hurry(&mut self, level: Ack) {
-        let below = self.open.position + u64::from(!self.open.records.is_empty());
+        let below = self.pushed_below();
         if level >= Ack::Written {
             self.write_below = below;
         }

@@ -120,16 +120,25 @@ impl<P: Platform, A: Answer> Inner<P, A> {
             sleep.await;
             let taken = this.files.marks.take().await;
             this.files.marks.awaited(now).set(false);
-            let durable = this.appender.borrow().durable();
-            let ends_in_journal = this.appender.borrow().ends_in_journal();
-            if let Some(taken) = taken {
-                // The mark lags until the next sync tries again: that is always allowed.
-                let _ = match ends_in_journal && !this.is_index_due() {
-                    true => this.store_mark(taken, durable, true).await,
-                    false => this.store(taken, durable, false).await,
-                };
-            }
+            this.store_lagging(taken).await;
         });
+    }
+
+    /// Stores the mark now, instead of when its timer ends.
+    pub(super) async fn checkpoint_lagging(&self) {
+        self.store_lagging(self.files.marks.take().await).await;
+    }
+
+    async fn store_lagging(&self, taken: Option<Taken<'_>>) {
+        let Some(taken) = taken else { return };
+        let durable = self.appender.borrow().durable();
+        let skips_index = durable == self.files.marks.stored()
+            || (self.appender.borrow().ends_in_journal() && !self.is_index_due());
+        // After an error the mark lags until the next sync, which is always allowed.
+        let _ = match skips_index {
+            true => self.store_mark(taken, durable, true).await,
+            false => self.store(taken, durable, false).await,
+        };
     }
 
     /// The segment before the active one is sealed: stores its index, and the mark.

@@ -87,6 +87,7 @@ struct Inner<P: Platform> {
     /// Partitions that have a fault now.
     poisoned: Cell<usize>,
     has_replicas: Cell<bool>,
+    sync_interval: Cell<Option<Duration>>,
     coordinator: RefCell<CoordinatorSlot>,
     tier: OnceCell<Rc<Tier<P>>>,
     /// Of the partitions that were opened last.
@@ -127,6 +128,7 @@ impl<P: Platform> Shared<P> {
             counters: Rc::default(),
             poisoned: Cell::new(0),
             has_replicas: Cell::new(false),
+            sync_interval: Cell::new(None),
             coordinator: RefCell::default(),
             tier: OnceCell::new(),
             configs: RefCell::default(),

@@ -90,6 +90,10 @@ impl Device {
         self.estimator.estimate
     }
 
+    pub(super) fn is_idle(&self) -> bool {
+        self.in_flight + self.granted == 0
+    }
+
     /// The cost that a shard may start or complete without reporting it. The device's count is therefore
     /// wrong by at most a quarter of the budget.
     pub(super) fn lease(&self) -> usize {

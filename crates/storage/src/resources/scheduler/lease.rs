@@ -91,6 +91,11 @@ impl Lease {
         self.loads.iter().map(of).sum()
     }
 
+    /// True if no shard is known to have a request in flight.
+    pub(super) fn is_device_idle(&self) -> bool {
+        self.load(|load| load.cost) == 0 && lock(&self.device).is_idle()
+    }
+
     /// Sets the task that a grant wakes. The next call asks the device, because one may have arrived.
     pub(super) fn listen(&mut self, waker: Option<&Waker>) {
         (self.waker, self.expires_us) = (waker.cloned(), 0);

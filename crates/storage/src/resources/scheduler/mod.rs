@@ -10,6 +10,7 @@
 //! | `queue` | picks a shard's next request |
 //! | `writer` | a partition's segment writes, and backpressure on buffered appends |
 //! | `pacing`, `flushes` | when buffered data is written, and when it is synced |
+//! | `unsynced`, `sync_timer` | the age of unsynced batches, and the syncs that bound it |
 //! | `file` | a file whose reads and writes are scheduled |
 
 mod class;
@@ -21,6 +22,8 @@ mod lease;
 mod pacing;
 mod queue;
 mod request;
+mod sync_timer;
+mod unsynced;
 mod writer;
 
 use std::cell::{Cell, RefCell};
@@ -37,11 +40,13 @@ pub use class::{IoClass, IoQueueStats};
 pub use device::Devices;
 pub(crate) use estimate::Capacity;
 pub(crate) use request::{Request, Transfer};
+pub(crate) use unsynced::{TimedLog, TimedSync, UnsyncedAge};
 pub(crate) use writer::{Writer, WriterState};
 
 use self::lease::{Lease, Started};
 use self::pacing::Pacing;
 use self::queue::Queue;
+use self::sync_timer::SyncTimer;
 use self::writer::{Buffered, Turn};
 use super::Shared;
 use crate::signal::Promise;
@@ -57,6 +62,7 @@ pub(super) struct Scheduler<P: Platform> {
     held: RefCell<VecDeque<Weak<dyn Writer>>>,
     is_served: Cell<bool>,
     pacing: Pacing,
+    sync_timer: SyncTimer,
     /// The thread's turn in which a segment write, and a read, last started.
     wrote_in: Cell<Option<u64>>,
     read_in: Cell<Option<u64>>,
@@ -84,6 +90,7 @@ impl<P: Platform> Scheduler<P> {
             held: RefCell::default(),
             is_served: Cell::new(false),
             pacing: Pacing::default(),
+            sync_timer: SyncTimer::default(),
             wrote_in: Cell::new(None),
             read_in: Cell::new(None),
         })

@@ -4,6 +4,7 @@ mod journal;
 mod rolls;
 mod scheduler;
 mod shards;
+mod timers;
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;

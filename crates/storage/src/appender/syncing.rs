@@ -1,0 +1,54 @@
+//! Decides when the active segment is synced.
+
+use std::ops::Range;
+
+use corelog_io::Disk;
+
+use super::Appender;
+use super::states::{Mode, Roll};
+use super::waiting::Waiter;
+use crate::batch::Ack;
+use crate::error::AppendError;
+use crate::signal::Promise;
+
+impl<D: Disk, A> Appender<D, A> {
+    /// The offsets of the segment that the sync timer is responsible for. A close and the writes of an
+    /// `enforce_fsync` topic sync by themselves, and nothing is synced after a fault.
+    pub(crate) fn unsynced(&self) -> Range<u64> {
+        match self.config.enforce_fsync || self.fault.is_some() || !self.lifecycle.is_open() {
+            true => 0..0,
+            false => self.durable.next_offset..self.appended.next_offset,
+        }
+    }
+
+    /// Makes [`Appender::unsynced`] durable, or drops `promise` if that is empty. Unlike a flush, this does not
+    /// queue behind appends that wait for space.
+    pub(crate) fn sync_segment(&mut self, promise: Promise<Result<(), AppendError>>) {
+        if !self.unsynced().is_empty() {
+            // A drain may already wait for batches that it has yet to copy.
+            let end = self.appended.next_offset.max(self.waiting.wanted_durable());
+            self.waiting.push(Ack::Durable, end, Waiter::Flush(promise));
+        }
+    }
+
+    /// The next batch goes to the journal when the segment is durable.
+    pub(super) fn awaits_sync(&self) -> bool {
+        self.is_in(Mode::AwaitsSync)
+    }
+
+    pub(super) fn sync_is_due(&self, has_file: bool) -> bool {
+        // A sync that began now would complete no request, so another would have to follow.
+        let is_early = self.waiting.first_durable() > self.written.next_offset;
+        let is_wanted = (self.waiting.wanted_durable() > self.durable.next_offset && !is_early)
+            || (self.awaits_sync() && self.written == self.appended)
+            || (has_file && self.is_sync_ahead_due());
+        !self.config.enforce_fsync
+            && !self.busy.syncing
+            // A seal syncs too. Of two syncs, one may succeed although the other has lost the data.
+            && self.roll != Roll::Sealing
+            // A drain of several writes needs one sync.
+            && !(is_early && self.ends_in_journal())
+            && is_wanted
+            && self.written.next_offset > self.durable.next_offset
+    }
+}

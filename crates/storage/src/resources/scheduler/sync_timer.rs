@@ -1,0 +1,113 @@
+//! Syncs each log once its oldest unsynced batch has reached the sync interval.
+//!
+//! The syncs run one after another, oldest first, whenever the device has no other work. With its durable mark, a
+//! sync costs about ten requests. A device that is never idle gets only as many as cost it a few percent, so the age
+//! of the batches grows instead of the latency of appends. There is no task while everything is durable.
+
+use std::cell::Cell;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+use corelog_io::{Clock, Platform, Spawn};
+
+use super::unsynced::{TimedLog, UnsyncedAge, UnsyncedLogs};
+use crate::resources::Shared;
+use crate::signal::first_of;
+
+/// A busy device gets a sync this often, from all shards together.
+const BUSY_PERIOD_US: u64 = 100_000;
+/// A shard also earns a sync with this many writes or appended bytes, so that a fast device gets more.
+const WRITES_PER_SYNC: u64 = 400;
+const BYTES_PER_SYNC: u64 = 32 << 20;
+/// How often a sync that is due checks whether it may start.
+const CHECK_EVERY: Duration = Duration::from_millis(5);
+/// The next sync waits this long for the previous one, whose file may hang.
+const OVERTAKE_AFTER: Duration = Duration::from_millis(250);
+/// Each sync in flight may hold a descriptor for its manifest.
+const IN_FLIGHT_MAX: usize = 4;
+
+/// A time, and the shard's counts at that time.
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    time_us: u64,
+    writes: u64,
+    bytes: u64,
+}
+
+#[derive(Default)]
+pub(super) struct SyncTimer {
+    logs: Rc<UnsyncedLogs>,
+    is_running: Cell<bool>,
+}
+
+impl<P: Platform> Shared<P> {
+    /// Makes every batch durable about `interval` after it was appended. There is no such timer unless this is
+    /// called, before any partition is opened.
+    pub fn set_sync_interval(&self, interval: Option<Duration>) {
+        self.inner.sync_interval.set(interval);
+    }
+
+    /// An upper bound on the age of the oldest unsynced batch, in microseconds, or 0 if there is none. Partitions with
+    /// a fault do not count.
+    pub fn unsynced_age_us(&self) -> u64 {
+        let schedulers = self.inner.schedulers.borrow();
+        let oldest_us = schedulers.values().filter_map(|it| it.sync_timer.logs.oldest_us()).min();
+        oldest_us.map_or(0, |oldest_us| self.monotonic_us().saturating_sub(oldest_us).max(1))
+    }
+
+    pub(crate) fn new_unsynced_age(&self) -> UnsyncedAge {
+        self.scheduler.sync_timer.logs.register()
+    }
+
+    /// Records which offsets or positions of `log` wait for a sync. Call it after each change.
+    #[inline]
+    pub(crate) fn track_unsynced<L: TimedLog + 'static>(&self, log: &Rc<L>, unsynced: Range<u64>) {
+        if !log.age().observe(unsynced.start, unsynced.end) {
+            return;
+        }
+        log.age().advance(self.monotonic_us(), Rc::<L>::downgrade(log));
+        if let Some(interval) = self.inner.sync_interval.get()
+            && !self.scheduler.sync_timer.is_running.replace(true)
+        {
+            self.platform().spawn().spawn(self.clone().run_sync_timer(interval));
+        }
+    }
+
+    async fn run_sync_timer(self, interval: Duration) {
+        let (timer, clock) = (&self.scheduler.sync_timer, self.platform().clock());
+        let (mut last_sync, mut last_check) = (Progress::default(), Progress::default());
+        while let Some(queued_us) = timer.logs.next_us() {
+            let (time_us, counts) = (self.monotonic_us(), self.counts());
+            let now = Progress { time_us, writes: counts.writes, bytes: counts.bytes };
+            let waited = Duration::from_micros(time_us.saturating_sub(queued_us));
+            let has_appended = std::mem::replace(&mut last_check, now).bytes != now.bytes;
+            if waited < interval {
+                clock.sleep(interval - waited).await;
+            } else if timer.logs.in_flight() < IN_FLIGHT_MAX
+                && (self.has_earned_sync(last_sync, now) || self.is_idle(has_appended))
+            {
+                last_sync = now;
+                let ended = timer.logs.sync_ended.wait();
+                timer.logs.sync_next(time_us);
+                first_of(ended, clock.sleep(OVERTAKE_AFTER)).await;
+            } else {
+                clock.sleep(CHECK_EVERY).await;
+            }
+        }
+        timer.is_running.set(false);
+    }
+
+    fn has_earned_sync(&self, last_sync: Progress, now: Progress) -> bool {
+        let shards = self.scheduler.queue.borrow().lease.estimate.active as u64;
+        now.time_us.saturating_sub(last_sync.time_us) >= shards * BUSY_PERIOD_US
+            || now.writes - last_sync.writes >= WRITES_PER_SYNC
+            || now.bytes - last_sync.bytes >= BYTES_PER_SYNC
+    }
+
+    /// Writes are paced on a device that is short of IOPS, so a pause between them is no spare capacity.
+    fn is_idle(&self, has_appended: bool) -> bool {
+        let is_paced = has_appended && self.capacity().requests_per_second.is_some();
+        !is_paced && self.scheduler.queue.borrow().lease.is_device_idle()
+    }
+}

@@ -1,0 +1,142 @@
+//! Which logs hold unsynced batches, and since when. No I/O.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::{Rc, Weak};
+
+use crate::signal::Signal;
+
+/// A partition or a journal, as the sync timer sees it.
+pub(crate) trait TimedLog {
+    fn age(&self) -> &UnsyncedAge;
+    /// Starts to make everything that was appended durable, and drops `sync` when that has ended.
+    fn sync_all(self: Rc<Self>, sync: TimedSync);
+}
+
+/// A monotonic time in microseconds, and the id of a log.
+type Key = (u64, u64);
+
+/// One shard's unsynced logs on one device.
+#[derive(Default)]
+pub(super) struct UnsyncedLogs {
+    by_age: RefCell<BTreeSet<Key>>,
+    /// The same logs, in the order of their next syncs. A log whose sync fails or hangs keeps its age, but goes to
+    /// the back of this queue.
+    queue: RefCell<BTreeMap<Key, Weak<dyn TimedLog>>>,
+    /// The ids of the logs whose timed sync is in flight.
+    syncing: RefCell<Vec<u64>>,
+    pub(super) sync_ended: Rc<Signal>,
+    next_id: Cell<u64>,
+}
+
+impl UnsyncedLogs {
+    pub(super) fn register(self: &Rc<Self>) -> UnsyncedAge {
+        let id = self.next_id.replace(self.next_id.get() + 1);
+        UnsyncedAge { logs: Rc::clone(self), id, end: Cell::new(0), times: Cell::new(None) }
+    }
+
+    /// When the oldest unsynced batch was appended.
+    pub(super) fn oldest_us(&self) -> Option<u64> {
+        self.by_age.borrow().first().map(|key| key.0)
+    }
+
+    /// When the next log to be synced began to wait. This never decreases.
+    pub(super) fn next_us(&self) -> Option<u64> {
+        self.queue.borrow().first_key_value().map(|(key, _)| key.0)
+    }
+
+    pub(super) fn in_flight(&self) -> usize {
+        self.syncing.borrow().len()
+    }
+
+    /// Starts the sync of the next log, unless its previous one is still in flight.
+    pub(super) fn sync_next(self: &Rc<Self>, now_us: u64) {
+        let next = self.queue.borrow_mut().pop_first();
+        let Some(log) = next.and_then(|(_, log)| log.upgrade()) else { return };
+        let age = log.age();
+        let Some(times) = age.times.get() else { return };
+        let is_syncing = self.syncing.borrow().contains(&age.id);
+        let sample = if is_syncing { times.sample } else { (age.end.get(), now_us) };
+        age.set(Times { queued_us: now_us, sample, ..times }, Rc::downgrade(&log));
+        if !is_syncing {
+            let id = age.id;
+            self.syncing.borrow_mut().push(id);
+            log.sync_all(TimedSync { logs: Rc::clone(self), id });
+        }
+    }
+}
+
+/// Counts a timed sync as in flight until it is dropped.
+pub(crate) struct TimedSync {
+    logs: Rc<UnsyncedLogs>,
+    id: u64,
+}
+
+impl Drop for TimedSync {
+    fn drop(&mut self) {
+        self.logs.syncing.borrow_mut().retain(|id| *id != self.id);
+        self.logs.sync_ended.raise();
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Times {
+    /// No unsynced batch is older.
+    since_us: u64,
+    queued_us: u64,
+    /// An earlier end of the log, and its time. That becomes `since_us` once the log is durable up to there, so no
+    /// time need be kept per batch.
+    sample: (u64, u64),
+}
+
+/// One log's entry in [`UnsyncedLogs`].
+pub(crate) struct UnsyncedAge {
+    logs: Rc<UnsyncedLogs>,
+    id: u64,
+    end: Cell<u64>,
+    /// `None` while the whole log is durable.
+    times: Cell<Option<Times>>,
+}
+
+impl UnsyncedAge {
+    /// Records that the log ends at `end` and is durable up to `durable`. True if [`UnsyncedAge::advance`] is due.
+    #[inline]
+    pub(super) fn observe(&self, durable: u64, end: u64) -> bool {
+        self.end.set(end);
+        if durable >= end {
+            self.clear();
+            return false;
+        }
+        self.times.get().is_none_or(|times| durable >= times.sample.0)
+    }
+
+    /// The log has its first unsynced batch, or its oldest ones were synced.
+    pub(super) fn advance(&self, now_us: u64, log: Weak<dyn TimedLog>) {
+        let (since_us, queued_us) = match self.times.get() {
+            Some(times) => (times.sample.1, times.sample.1.max(times.queued_us)),
+            None => (now_us, now_us),
+        };
+        self.set(Times { since_us, queued_us, sample: (self.end.get(), now_us) }, log);
+    }
+
+    fn set(&self, times: Times, log: Weak<dyn TimedLog>) {
+        self.clear();
+        self.times.set(Some(times));
+        self.logs.by_age.borrow_mut().insert((times.since_us, self.id));
+        self.logs.queue.borrow_mut().insert((times.queued_us, self.id), log);
+    }
+
+    #[inline]
+    fn clear(&self) {
+        if let Some(times) = self.times.take() {
+            self.logs.by_age.borrow_mut().remove(&(times.since_us, self.id));
+            self.logs.queue.borrow_mut().remove(&(times.queued_us, self.id));
+        }
+    }
+}
+
+impl Drop for UnsyncedAge {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
