@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Cross-builds all crates for arm64, and tests them in an emulated machine (scripts/arm64/init).
+# Cross-builds all crates for arm64, and tests them in an emulated machine (scripts/qemu/init-arm64).
 # A data directory goes from the x86-64 broker in target/PROFILE to the arm64 one, and back.
 # Usage: scripts/test-arm64.sh target/PROFILE [KERNEL PACKAGE..]
 # Needs Debian 12 on x86-64, the port 19490, and the CLI from `scripts/interop.sh --build` or
@@ -10,30 +10,17 @@ shift
 (($#)) || set -- linux-image-cloud-arm64 linux-image-6.12-arm64-16k
 cd -P "$(dirname "$0")/.."
 . scripts/steps.sh
-PATH=$PATH:/usr/sbin
+target=$(realpath -m "${CARGO_TARGET_DIR:-target}/arm64")
+. scripts/qemu.sh
 for tool in aarch64-linux-gnu-gcc qemu-system-aarch64 cpio debugfs jq xz; do
   command -v $tool >/dev/null ||
     fail "please install: gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-system-arm cpio e2fsprogs jq xz-utils"
 done
 cli=${CORELOG_IGGY_CLI:-target/interop/debug/iggy}
 [ -x "$cli" ] || fail "$cli is missing; run scripts/interop.sh --build"
-target=$(realpath -m "${CARGO_TARGET_DIR:-target}/arm64")
-mkdir -p "$target/apt/lists/partial"
-scratch=$(mktemp -d "$target/run.XXXXXX")
-trap 'jobs -pr | xargs -r kill || true; wait; rm -rf "$scratch"' EXIT
-
-apt=(-qq -o "Dir::State::Lists=$target/apt/lists" -o "Dir::Cache=$target/apt" -o APT::Architectures=amd64,arm64)
-# unpack DIRECTORY PATTERN PACKAGE..: the packages and their dependencies, as far as they match PATTERN.
-unpack() (
-  [ ! -d "$target/$1" ] || exit 0
-  cd "$(mktemp -d -p "$scratch")"
-  apt-get "${apt[@]}" update
-  apt-cache "${apt[@]}" depends --recurse --important "${@:3}" | grep -E "^($2)" | xargs apt-get "${apt[@]}" download
-  for package in *.deb; do dpkg -x "$package" files; done
-  mv files "$target/$1"
-)
 
 step "download"
+apt+=(-o "APT::Architectures=amd64,arm64")
 unpack rust 'rustc-web$|libstd-rust-web|libllvm[0-9]+$' rustc-web libstd-rust-web-dev:arm64
 unpack busybox busybox busybox-static:arm64
 for kernel; do unpack "$kernel" 'linux-image-.*(arm64|[0-9]k):arm64' "$kernel:arm64"; done
@@ -91,19 +78,10 @@ wait "$server" || true
 for kernel; do
   step "$kernel"
   root=$scratch/$kernel
-  mkdir -p "$root"/{bin,lib,modules}
-  cp scripts/arm64/init "$root"
-  cp "$target/busybox/bin/busybox" "$root/bin"
+  mkdir -p "$root/lib"
   cp /usr/aarch64-linux-gnu/lib/{ld-linux-aarch64,libc,libm,libgcc_s}.so.* "$root/lib"
-  # In the order of their dependencies. Those that are missing are built in.
-  for module in virtio{_ring,,_mmio,_blk} failover net_failover virtio_net crc16 crc32c_generic mbcache jbd2 ext4; do
-    file=$(find "$target/$kernel" -name "$module.ko*")
-    [ -n "$file" ] || continue
-    xz -dcf "$file" >"$root/modules/$module.ko"
-    echo "/modules/$module.ko" >>"$root/modules/order"
-  done
   printf 'source=%q target=%q\n' "$PWD" "$target" >"$root/paths"
-  (cd "$root" && find . | cpio --quiet -o -H newc) >"$root.cpio"
+  initramfs "$root" "$kernel" scripts/qemu/init-arm64 virtio_mmio virtio_blk ext4
   mkfs.ext4 -q -d "$disk" "$root.img" 8G
 
   mkfifo "$root.keys"

@@ -1,10 +1,13 @@
 #!/usr/bin/env bash
-# What a release must pass in addition to .ci/run, which installs the prerequisites.
+# What a release must pass in addition to .ci/run, which installs the prerequisites except for QEMU.
 # It skips the steps that have passed on this commit, unless the tree has changes or target/release-steps is removed.
 # Usage: scripts/test-release.sh [MINUTES OF SIMULATION]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/steps.sh
+for tool in qemu-system-x86_64 cpio xz; do
+  command -v $tool >/dev/null || fail "please install: qemu-system-x86 cpio xz-utils"
+done
 bin=$PWD/target/release
 passed=target/release-steps/$(git rev-parse HEAD)
 [ -z "$(git status --porcelain)" ] || passed=/dev/null
@@ -37,6 +40,9 @@ once scripts/test-programs.sh "$bin"
 
 step "real clients of the broker"
 once env CORELOG_BROKER="$bin/corelog-broker" scripts/interop.sh --quiet
+
+step "power cuts on Debian's kernels"
+once scripts/test-kernels.sh "$bin"
 
 step "the commands of the manual"
 once scripts/test-manual.sh "$bin"
