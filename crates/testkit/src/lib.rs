@@ -6,6 +6,7 @@
 pub mod archive;
 pub mod block;
 pub mod broker;
+mod campaign;
 pub mod fuse;
 mod image;
 pub mod machine;
@@ -14,14 +15,9 @@ mod seccomp;
 pub mod small_disk;
 pub mod wait;
 
+pub use campaign::{campaign_cases, campaign_part, campaign_seeds, campaign_size};
 pub use image::copy_at_one_moment;
 pub use seccomp::{deny_on_this_thread, without_io_uring};
-
-/// The size of a randomised or exhaustive test: `sample` by default, and `full` in the release tier, which sets
-/// `CORELOG_TEST_FULL`.
-pub fn campaign_size<T>(sample: T, full: T) -> T {
-    if std::env::var_os("CORELOG_TEST_FULL").is_some() { full } else { sample }
-}
 
 /// The name of the runtime for tests that work on any: `CORELOG_TEST_RUNTIME`, or ring.
 ///

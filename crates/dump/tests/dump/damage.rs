@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use corelog_format::segment_file_name;
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_cases;
 use serde_json::{Value, json};
 
 use crate::support::{Scratch, Segment, batch, dump, real_log, verify_one};
@@ -361,7 +361,7 @@ fn a_torn_message_that_carries_a_whole_batch_stays_a_torn_tail() {
             eprintln!("{carried} {what}");
             assert_verdict(&ran.json()["files"][0], "torn_tail", 1, Some(last.start));
         };
-        for cut in (257..last.len()).step_by(campaign_size(111, 37)) {
+        for cut in campaign_cases((257..last.len()).step_by(37), 3) {
             let cut_off = &segment.bytes[..last.start + cut];
             torn_at(cut_off, &format!("cut at {cut}"));
             torn_at(&[cut_off, &[0; 5000]].concat(), &format!("cut at {cut}, zeros behind"));

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use corelog_format::{IndexEntry, segment_file_name};
-use corelog_testkit::campaign_size;
+use corelog_testkit::{campaign_part, campaign_size};
 use serde_json::Value;
 
 use crate::support::{Ran, Scratch, Segment, batch, dump, real_partition};
@@ -288,7 +288,8 @@ fn a_lying_index_hides_nothing() {
     for (turn, (lie, entries)) in lies.into_iter().enumerate() {
         let bytes: Vec<u8> = entries.iter().flat_map(IndexEntry::encode).collect();
         fs::write(log.with_extension("index"), bytes).expect("written");
-        let asked = questions.iter().zip(&answers).skip(turn % stride).step_by(stride);
+        let first = (turn + campaign_part(stride)) % stride;
+        let asked = questions.iter().zip(&answers).skip(first).step_by(stride);
         for (question, answer) in asked {
             assert_eq!(&ask(&log, question), answer, "{lie}: {question:?}");
         }

@@ -11,7 +11,7 @@ use corelog_dump::{FileVerdict, Verdict, Verdicts, repair, verdicts};
 use corelog_format::{IndexEntry, Manifest, Mark, SLOT_LEN, index_file_name, segment_file_name};
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, OpenReport, PollError};
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_seeds;
 
 use crate::common::{
     Log, PARTITION, append_wait, as_stored, batch, index_file, log_file, place, poll, try_open,
@@ -24,10 +24,10 @@ const REPAIRS: u64 = 1_500;
 const TIME: u64 = 1_000;
 
 /// `CORELOG_SEEDS=N` runs the first N of them, `A..B` those and no others: one alone, or a part.
-fn seeds(otherwise: u64) -> Range<u64> {
+fn seeds(otherwise: Range<u64>) -> Range<u64> {
     let number = |text: &str| text.parse::<u64>().expect("CORELOG_SEEDS is N or A..B");
     match std::env::var("CORELOG_SEEDS") {
-        Err(_) => 0..otherwise,
+        Err(_) => otherwise,
         Ok(text) => match text.split_once("..") {
             Some((from, to)) => number(from)..number(to),
             None => 0..number(&text),
@@ -416,7 +416,7 @@ fn case(seed: u64) -> (Case, Vec<(u64, Harm)>) {
 #[test]
 fn verify_and_recovery_never_disagree() {
     let (mut met, mut excused, mut failures) = ([0_u32; 3], Vec::new(), Vec::new());
-    let seeds = seeds(campaign_size(600, ROUNDS));
+    let seeds = seeds(campaign_seeds(600, ROUNDS));
     for seed in seeds.clone() {
         let (case, harms) = case(seed);
         let Case { said, report, read, .. } = &case;
@@ -476,8 +476,8 @@ async fn live(sim: &Sim, rng: &mut Rng, rolls: bool) {
 #[test]
 fn healthy_logs_are_clean() {
     let mut rolled = 0;
-    let seeds = campaign_size(200, 1_000);
-    for seed in 0..seeds {
+    let seeds = campaign_seeds(200, 1_000);
+    for seed in seeds.clone() {
         let mut rng = Rng::new(seed);
         let sim = Sim::new(seed);
         for _ in 0..rng.between(1, 3) {
@@ -500,7 +500,7 @@ fn healthy_logs_are_clean() {
         assert!(lost.is_empty() && unread.is_empty() && ignored.is_empty(), "seed {seed}");
         rolled += usize::from(files.len() > 1);
     }
-    assert!(rolled as u64 >= seeds / 100, "{rolled}");
+    assert!(rolled >= seeds.count() / 100, "{rolled}");
 }
 
 /// What stands in the directory goes to the simulated disk, where recovery opens it.
@@ -516,7 +516,7 @@ fn carry(dir: &Path, sim: &Sim) {
 #[test]
 fn what_a_repair_leaves_is_served_as_it_said() {
     let mut repaired = 0;
-    let seeds = seeds(campaign_size(200, REPAIRS));
+    let seeds = seeds(campaign_seeds(200, REPAIRS));
     for seed in seeds.clone() {
         let mut rng = Rng::new(!seed);
         let mut files = files(&mut rng);

@@ -14,7 +14,7 @@ use super::settings::{scratch, setting};
 use super::snapshot::{Snapshot, clear};
 use super::specimen::Specimen;
 use super::trial::Trial;
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_seeds;
 
 const FAILED: &str = "failed";
 /// Pairs that every sample includes.
@@ -38,8 +38,7 @@ struct Campaign {
 #[test]
 fn every_message_with_a_sound_copy_survives_damage_and_its_remedies() {
     let seed = setting("CORELOG_MATRIX_SEED").unwrap_or(1);
-    let cases =
-        select(&setting("CORELOG_MATRIX").unwrap_or(campaign_size("24", "60").to_owned()), seed);
+    let cases = select(&setting("CORELOG_MATRIX").unwrap_or("sample".to_owned()), seed);
     // A case mostly waits for the broker's timers.
     let jobs = setting("CORELOG_MATRIX_JOBS").unwrap_or(16).clamp(1, cases.len());
     println!("{} cases, seed {seed}", cases.len());
@@ -69,14 +68,21 @@ fn select(selection: &str, seed: u64) -> Vec<Case> {
     let (mut singles, mut pairs) = (Case::singles(), Case::pairs(&mut rng));
     rng.shuffle(&mut singles);
     rng.shuffle(&mut pairs);
+    let regressions = REGRESSIONS.map(|name| Case::parse(name).unwrap());
     match (selection, selection.parse::<usize>()) {
         ("all", _) => {}
         ("singles", _) => pairs.clear(),
         ("pairs", _) => singles.clear(),
+        ("sample", _) => {
+            let part = campaign_seeds(12, 30);
+            let part = part.start as usize..part.end as usize;
+            (singles, pairs) = (singles[part.clone()].to_vec(), pairs[part].to_vec());
+            pairs.extend(regressions);
+        }
         (_, Ok(count)) => {
             singles.truncate(count / 2);
             pairs.truncate(count - singles.len());
-            pairs.extend(REGRESSIONS.map(|name| Case::parse(name).unwrap()));
+            pairs.extend(regressions);
         }
         (names, _) => {
             let parse = |name| Case::parse(name).unwrap_or_else(|| panic!("no case {name:?}"));

@@ -6,7 +6,7 @@ use corelog_format::{Expect, Step, scan};
 use corelog_io::sim::{Rng, Sim};
 use corelog_io::{BLOCK, align_up};
 use corelog_storage::{Ack, LogConfig};
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_cases;
 
 /// Where the batches of a file end, for another reader; only zeros may follow.
 fn end_of(bytes: &[u8]) -> u64 {
@@ -25,7 +25,7 @@ fn every_length_ends_where_it_should_for_every_reader() {
     let config = LogConfig::default;
     // Two batches, the first of each length: then the second begins at every place in a block, and
     // shares one with the first or does not.
-    for size in (1..=8193).step_by(campaign_size(7, 1)) {
+    for size in campaign_cases(1..=8193, 7) {
         let sim = Sim::new(size as u64);
         let mut model = Model::default();
         sim.run(async {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Sim;
 use corelog_storage::{Ack, From, LogConfig, PollError};
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_cases;
 
 use crate::common::*;
 
@@ -71,7 +71,7 @@ fn every_flipped_bit_of_the_last_batch_is_detected() {
     for (enforce_fsync, start, payloads) in cases {
         let killed = Killed::new(enforce_fsync, start, payloads);
         assert!(!killed.is_altered(|_| {}));
-        for bit in (8 * start..8 * killed.end).step_by(campaign_size(7, 1)) {
+        for bit in campaign_cases(8 * start..8 * killed.end, 7) {
             assert!(killed.is_altered(|log| log[bit / 8] ^= 1 << (bit % 8)), "{start}: bit {bit}");
         }
     }

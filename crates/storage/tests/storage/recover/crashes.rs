@@ -13,7 +13,7 @@ use corelog_format::BatchHeader;
 use corelog_io::sim::{Rng, Sim, SimPlatform};
 use corelog_io::{Clock, Platform};
 use corelog_storage::{Ack, Appended, From, LogConfig, SharedLimits};
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_seeds;
 
 /// What the world knows after some lives of one partition.
 #[derive(Default)]
@@ -202,16 +202,16 @@ fn lives(seed: u64, count: usize) {
 }
 
 /// Seeds in one run; more through `CORELOG_SEEDS`, which long campaigns set.
-fn seeds() -> u64 {
+fn seeds() -> std::ops::Range<u64> {
     std::env::var("CORELOG_SEEDS")
         .ok()
         .and_then(|n| n.parse().ok())
-        .unwrap_or(campaign_size(50, 150))
+        .map_or_else(|| campaign_seeds(50, 150), |count| 0..count)
 }
 
 #[test]
 fn many_lives_lose_nothing_that_was_answered() {
-    for seed in 0..seeds() {
+    for seed in seeds() {
         lives(seed, 4);
     }
 }

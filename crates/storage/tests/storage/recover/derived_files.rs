@@ -10,7 +10,7 @@ use corelog_format::{BatchHeader, Expect, IndexEntry, Step, scan};
 use corelog_io::sim::{Fault, Rng, Sim, errno};
 use corelog_io::{Clock, IoOp};
 use corelog_storage::{Ack, From, LogConfig, MANIFEST_FILE, OpenDamage, PollError, SharedLimits};
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_seeds;
 
 /// Small steps and segments, and no cache: every lookup goes through the files.
 fn config() -> LogConfig {
@@ -298,7 +298,7 @@ fn what_is_made_again_is_what_was_written_live() {
     check_indexes(&sim, &config());
     let honest = contents(&sim, ".index");
     let image = sim.disk().image_of_power_cut(1);
-    for seed in 0..campaign_size(15, 150) {
+    for seed in campaign_seeds(15, 150) {
         let mut rng = Rng::new(seed);
         let sim = Sim::from_image(seed, &image);
         for (path, bytes) in &honest {

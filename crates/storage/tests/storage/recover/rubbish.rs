@@ -8,7 +8,7 @@ use corelog_format::BatchHeader;
 use corelog_format::checksum::xxh3;
 use corelog_io::sim::{Rng, Sim};
 use corelog_storage::{Ack, From, LogConfig, PollError};
-use corelog_testkit::campaign_size;
+use corelog_testkit::campaign_seeds;
 
 /// Bytes of a batch header that its checksum covers: all up to it, and the message count.
 fn seal(header: &mut [u8], frame_checksums: &[u8]) {
@@ -113,7 +113,7 @@ fn many_kinds_of_rubbish_are_opened_and_never_served() {
         let (sim, model) = base(closed);
         let image = sim.disk().image_of_power_cut(1);
         let end = *starts(&model).last().unwrap();
-        for seed in 0..campaign_size(500, 5_000) {
+        for seed in campaign_seeds(500, 5_000) {
             let mut rng = Rng::new(seed);
             let sim = Sim::from_image(seed, &image);
             harm(&sim, end, &mut rng);

@@ -14,7 +14,7 @@ use corelog_storage::canary::{self, Canary};
 use corelog_storage::{
     Ack, AdmittedBatch, From, Journal, MANIFEST_FILE, Place, Shared, SharedLimits,
 };
-use corelog_testkit::campaign_size;
+use corelog_testkit::{campaign_part, campaign_size};
 
 use super::plan_kinds::{Start, build};
 use crate::common::*;
@@ -194,15 +194,16 @@ fn enumerate(kind: &str, pairs: usize) -> Result<(), String> {
             found => Err(format!("{hits:?}, seed {seed}:\n{found:?} is not\n     {expected:?}")),
         }
     };
+    let part = campaign_part(16);
     let steps = case.steps(&[])?;
     assert!(steps.len() > 3, "{kind} changes nothing");
     for (turn, first) in steps.iter().flat_map(|nth| HITS.map(|hit| (*nth, hit))).enumerate() {
         // Three seeds in a row damage no slot, and each of the two.
         (0..3).try_for_each(|_| check(&[first]))?;
         for (step, nth) in case.steps(&[first])?.into_iter().enumerate() {
-            let is_chosen = pairs > 1 || turn % 4 == (turn / 16 + step / 4) % 4;
+            let is_chosen = pairs > 1 || turn % 4 == (turn / 16 + step / 4 + part) % 4;
             for round in (0..pairs.div_ceil(4)).filter(|_| is_chosen) {
-                check(&[first, (nth, HITS[(turn / 4 + step + round) % 4])])?;
+                check(&[first, (nth, HITS[(turn / 4 + step + round + part / 4) % 4])])?;
             }
         }
     }
