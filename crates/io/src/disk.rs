@@ -32,8 +32,8 @@ pub struct Open {
     pub write: bool,
     /// Create the file; it must not exist (EEXIST otherwise). Implies `write`.
     pub create_new: bool,
-    /// Every write returns only when its bytes are durable (O_DSYNC). On devices with FUA such a
-    /// write makes ONLY ITSELF durable, not the writes before it through other handles.
+    /// Every write returns only when its bytes are durable, by O_DSYNC or by a sync after it. Such a
+    /// write may make only itself durable, not earlier writes through other handles.
     pub dsync: bool,
     /// Take the exclusive advisory lock (flock) of the open file description; held until the
     /// handle and every operation in flight on it are gone. `IoOp::Lock` with `WouldBlock` where

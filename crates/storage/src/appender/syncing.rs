@@ -42,12 +42,13 @@ impl<D: Disk, A> Appender<D, A> {
         let is_wanted = (self.waiting.wanted_durable() > self.durable.next_offset && !is_early)
             || (self.awaits_sync() && self.written == self.appended)
             || (has_file && self.is_sync_ahead_due());
+        // A drain of several writes needs one sync.
+        let splits_drain = is_early && self.ends_in_journal();
         !self.config.enforce_fsync
             && !self.busy.syncing
             // A seal syncs too. Of two syncs, one may succeed although the other has lost the data.
             && self.roll != Roll::Sealing
-            // A drain of several writes needs one sync.
-            && !(is_early && self.ends_in_journal())
+            && !splits_drain
             && is_wanted
             && self.written.next_offset > self.durable.next_offset
     }
