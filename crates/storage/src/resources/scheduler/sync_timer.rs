@@ -17,9 +17,10 @@ use crate::signal::first_of;
 
 /// A busy device gets a sync this often, from all shards together.
 const BUSY_PERIOD_US: u64 = 100_000;
-/// A shard also earns a sync with this many writes or appended bytes, so that a fast device gets more.
-const WRITES_PER_SYNC: u64 = 400;
-const BYTES_PER_SYNC: u64 = 32 << 20;
+/// A shard also earns a sync with this many writes or appended bytes, so that a fast device gets more. There, the
+/// two flushes of a sync can take as long as a hundred writes.
+const WRITES_PER_SYNC: u64 = 4_000;
+const BYTES_PER_SYNC: u64 = 128 << 20;
 /// How often a sync that is due checks whether it may start.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 /// The next sync waits this long for the previous one, whose file may hang.
