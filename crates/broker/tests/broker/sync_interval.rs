@@ -27,5 +27,5 @@ fn off_is_printed_with_the_configuration_and_zero_is_refused() {
     let print = |flags| broker(&dir).flags("--print-config").flags(flags).run();
     print("").expect(0, "\nsync_interval = \"5s\"");
     print("--sync-interval off").expect(0, "\nsync_interval = \"off\"");
-    print("--sync-interval 0s").expect(2, "at least 10ms, or off");
+    print("--sync-interval 0s").expect(1, "at least 10ms, or off");
 }
