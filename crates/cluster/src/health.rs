@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use crate::entry::{LeaderId, LogId};
-use crate::net::peers::Report;
+use crate::net::peers::{Applied, Report};
 use crate::timing::Timing;
 use crate::{Member, Role, Status};
 
@@ -17,13 +17,15 @@ const LAG_TIME: Duration = Duration::from_secs(2);
 const LAG_BYTES: u64 = 64 << 20;
 /// An exhausted follower gives the others this long to commit an entry without it.
 const COMMIT_TIME: Duration = Duration::from_secs(1);
-/// A leader stops serving if its next entry takes this long to commit or to apply.
+/// A leader stops serving if committing or applying its next entry makes no progress for this long.
 const STALL: Duration = Duration::from_secs(10);
 
 const SUSPECT: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
     with a leader. An election needs a running majority without this mark; if there can be none, run \
     `--cluster force-init` on the most current node";
 const OUTSIDE: &str = "this node is in no cluster; initialise it, or add it to one";
+const REMOVED: &str =
+    "this node was removed from its cluster; stop it, or `add` it again on a member";
 const FULL: &str = "the disk is nearly full, so this node accepts no sends";
 pub(crate) const MAJORITY_FULL: &str = "no reachable majority has disk space, so sends are refused; \
     delete or purge a topic, or add space to the nodes whose disks are nearly full";
@@ -35,6 +37,11 @@ pub(crate) struct View {
     pub(crate) status: Status,
     /// Of the reachable peers.
     pub(crate) reports: BTreeMap<u64, Report>,
+    pub(crate) applied_by_peers: BTreeMap<u64, Applied>,
+    /// See [`Store::apply_steps`](crate::store::Store::apply_steps).
+    pub(crate) apply_steps: u64,
+    /// The index of the last membership in its log.
+    pub(crate) membership_index: u64,
     pub(crate) is_joined: bool,
     pub(crate) is_suspect: bool,
     pub(crate) serves: bool,
@@ -93,6 +100,8 @@ pub(crate) struct Health {
     applying: Delay,
     committing: Delay,
     sending: Delay,
+    /// The apply steps of each voter at the last view.
+    steps: BTreeMap<u64, u64>,
     is_current: bool,
     /// The end of its leader's log, as first reported during this run.
     trusted_at: Option<LogId>,
@@ -109,6 +118,7 @@ impl Health {
         self.trusted_at = reported.find(|it| Some(it.leader_id) == view.voted);
         let has_entries = self.trusted_at.is_some() && view.applied >= self.trusted_at;
 
+        self.note_progress(view);
         let is_stalled = self.applying.update(applied, committed.min(applied + 1), now) > STALL;
         let is_stalled = self.applying.0.take_if(|_| is_stalled).is_some() && leads;
         let committing =
@@ -125,6 +135,20 @@ impl Health {
             hands_over: is_stalled.then_some("its disk is stalled").or(impairment),
             is_stuck,
             ends_term: is_stuck && view.has_blocked_send,
+        }
+    }
+
+    /// Restarts the stall timers while a long entry, such as the creation of many partitions, makes progress.
+    /// A voter stores no further entries meanwhile, so it also delays commits.
+    fn note_progress(&mut self, view: &View) {
+        let own = view.status.id;
+        let peers = view.applied_by_peers.iter().map(|(id, it)| (*id, it.steps));
+        self.steps.retain(|id, _| view.status.voters().any(|it| it.id == *id));
+        for (id, steps) in peers.chain([(own, view.apply_steps)]) {
+            if self.steps.insert(id, steps).is_some_and(|before| before < steps) {
+                self.sending.0 = None;
+                self.applying.0.take_if(|_| id == own);
+            }
         }
     }
 
@@ -158,7 +182,21 @@ impl View {
         all.into_iter().find_map(|(holds, why)| holds.then_some(why))
     }
 
+    /// A removed node may never receive the entry that removes it, so the peers' latest membership decides.
+    fn is_removed(&self) -> bool {
+        let latest = self.applied_by_peers.values().max_by_key(|it| it.membership_index);
+        let omits = |it: &Applied| {
+            it.membership_index >= self.membership_index
+                && !it.members.is_empty()
+                && !it.members.contains(&self.status.id)
+        };
+        latest.is_some_and(omits) && self.status.leader().is_none()
+    }
+
     fn problem(&self, keeps_up: bool) -> Option<String> {
+        if self.is_removed() {
+            return Some(REMOVED.to_owned());
+        }
         let (missing, has_leader) = (self.missing_messages, self.status.leader().is_some());
         let has_quorum = if self.status.role == Role::Leader { self.serves } else { has_leader };
         let exclusion = match (self.status.role, has_quorum) {

@@ -273,6 +273,7 @@ fn status(node: &Running, metrics: &Metrics) -> Status {
 
 fn view(node: &Running, metrics: &Metrics, is_majority_full: bool) -> View {
     let (status, is_receiving) = (status(node, metrics), node.store.is_receiving());
+    let apply_steps = node.store.apply_steps();
     let (state, own_us) = (node.store.state(), now_us());
     let uncommitted = state.slots.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
     let mut own =
@@ -280,9 +281,13 @@ fn view(node: &Running, metrics: &Metrics, is_majority_full: bool) -> View {
     // Older releases report no progress, and omit nothing.
     let (peers, has_holes) = (&node.store.peers, state.level >= Level::Two);
     let can_omit = has_holes && peers.reports().keys().all(|id| peers.progress(*id).is_some());
+    let applied_by = |id| Some((id, node.store.peers.progress(id)?.0.applied?));
     View {
         status,
         reports: node.store.peers.reports(),
+        applied_by_peers: node.store.peers.ids().into_iter().filter_map(applied_by).collect(),
+        apply_steps,
+        membership_index: metrics.membership_config.log_id().map_or(0, |it| it.index),
         is_joined: state.own.cluster.is_some(),
         is_suspect: state.own.is_suspect,
         serves: node.shared.serves(),

@@ -9,7 +9,7 @@ use tokio::task::JoinHandle;
 
 use crate::clock::now_us;
 use crate::entry::Level;
-use crate::net::peers::{Details, Progress, Report, Response};
+use crate::net::peers::{Applied, Details, Progress, Report, Response};
 use crate::shared::Running;
 
 const REPORT_EVERY: Duration = Duration::from_millis(400);
@@ -20,6 +20,7 @@ const COUNT_EVERY: Duration = Duration::from_secs(2);
 /// This node's report for a peer that has applied the entries below `applied`.
 pub(crate) fn report(node: &Running, applied: u64) -> Response {
     let (is_receiving, capacity) = (node.store.is_receiving(), node.shared.space.capacity());
+    let steps = node.store.apply_steps();
     let (leader, status, state) = (node.leadership(), node.shared.status(), node.store.state());
     let report = Report {
         supported: Level::HIGHEST as u32,
@@ -31,6 +32,7 @@ pub(crate) fn report(node: &Running, applied: u64) -> Response {
         ahead_bytes: leader.map_or(0, |_| state.applied_bytes_from(applied)),
     };
     let staged = state.tracks.values().take_while(|_| is_receiving).map(|track| track.committed);
+    let membership = &state.applied.last_membership;
     let details = Details {
         spare_bytes: capacity.spare_bytes(),
         is_exhausted: capacity.is_exhausted(),
@@ -39,6 +41,11 @@ pub(crate) fn report(node: &Running, applied: u64) -> Response {
             position: (state.next_to_apply(), staged.fold(0, u64::saturating_add)),
             missing_messages: state.missing_messages,
             problem: status.problem.clone(),
+            applied: Some(Applied {
+                steps,
+                membership_index: membership.log_id().map_or(0, |it| it.index),
+                members: membership.nodes().map(|(id, _)| *id).collect(),
+            }),
         }),
     };
     Response::Report(report, Some(details))

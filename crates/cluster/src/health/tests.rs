@@ -122,3 +122,33 @@ fn a_slow_vote_is_explained_until_the_advised_timeout_is_set() {
         assert_eq!(view.problem(true).unwrap().contains("timeout to 4s"), is_advised);
     }
 }
+
+#[test]
+fn a_long_entry_is_a_stall_only_without_progress() {
+    let (mut health, mut view, began) = (Health::default(), sound(Role::Leader), Instant::now());
+    (view.status.lag, view.has_uncommitted) = (1, true);
+    for (second, own, steps, expected) in [
+        (0, 0, 0, (false, false)),
+        (8, 1, 0, (false, false)),
+        (16, 1, 1, (false, false)),
+        (24, 1, 1, (true, false)),
+        (32, 1, 1, (false, true)),
+    ] {
+        view.apply_steps = own;
+        view.applied_by_peers.insert(1, Applied { steps, ..Applied::default() });
+        let it = health.decide(&view, began + Duration::from_secs(second));
+        assert_eq!((it.hands_over.is_some(), it.is_stuck), expected, "{second} s");
+    }
+}
+
+#[test]
+fn only_the_latest_membership_shows_that_a_node_was_removed() {
+    let mut view = View { membership_index: 5, ..sound(Role::Follower) };
+    view.status.members[1].is_silent = true;
+    for (peer, membership_index, members, expected) in
+        [(1, 4, vec![1], false), (1, 6, vec![1], true), (2, 7, vec![0, 1], false)]
+    {
+        view.applied_by_peers.insert(peer, Applied { steps: 0, membership_index, members });
+        assert_eq!(view.problem(true).unwrap() == REMOVED, expected, "{membership_index}");
+    }
+}

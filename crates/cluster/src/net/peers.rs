@@ -96,6 +96,18 @@ pub(crate) struct Progress {
     pub(crate) position: (u64, u64),
     pub(crate) missing_messages: u64,
     pub(crate) problem: Option<String>,
+    #[serde(with = "crate::codec::trailing")]
+    pub(crate) applied: Option<Applied>,
+}
+
+/// The part of a report that version 0.1.4 lacks too.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Applied {
+    /// See [`Store::apply_steps`](crate::store::Store::apply_steps).
+    pub(crate) steps: u64,
+    /// The index of the last membership that it has applied, and the ids in it.
+    pub(crate) membership_index: u64,
+    pub(crate) members: Vec<u64>,
 }
 
 /// It lasts for one run of the node.

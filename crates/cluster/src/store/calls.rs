@@ -103,25 +103,34 @@ type InFlight = BoxFuture<'static, Result<(), String>>;
 
 /// Calls in flight, each with the life that it is for. The entry log has none.
 #[derive(Default)]
-pub(super) struct Pending(Vec<(Option<Life>, InFlight)>);
+pub(super) struct Pending {
+    calls: Vec<(Option<Life>, InFlight)>,
+    is_applying: bool,
+}
 
 impl Pending {
+    /// For calls that count towards [`Store::apply_steps`].
+    pub(super) fn applying() -> Pending {
+        Pending { calls: Vec::new(), is_applying: true }
+    }
+
     pub(super) async fn submit<T, E>(&mut self, life: Option<Life>, call: impl Fn() -> Call<T, E>)
     where
         T: Send + 'static,
         E: Refusal + From<Unavailable>,
     {
         let call = submit(call).await;
-        self.0
+        self.calls
             .push((life, Box::pin(async { call.await.map(drop).map_err(|why| why.to_string()) })));
     }
 
     /// Waits for all of them. Those of a life that has ended meanwhile may fail.
     pub(super) async fn finish(&mut self, store: &Store) -> io::Result<()> {
-        for (life, call) in std::mem::take(&mut self.0) {
+        for (life, call) in std::mem::take(&mut self.calls) {
             match (life, call.await) {
                 (Some(life), Err(why)) if store.is_current(life) => return Err(failed(life)(why)),
                 (None, Err(why)) => return Err(io::Error::other(format!("the entry log: {why}"))),
+                _ if self.is_applying => store.state().applied_calls += 1,
                 _ => {}
             }
         }
@@ -130,6 +139,6 @@ impl Pending {
 
     /// Waits for them if they are many.
     pub(super) async fn limit(&mut self, store: &Store) -> io::Result<()> {
-        if self.0.len() >= 256 { self.finish(store).await } else { Ok(()) }
+        if self.calls.len() >= 256 { self.finish(store).await } else { Ok(()) }
     }
 }

@@ -60,11 +60,16 @@ impl RaftStateMachine<Types> for Store {
 }
 
 impl Store {
+    /// A counter that rises while entries are applied, even within one that affects many partitions.
+    pub(crate) fn apply_steps(&self) -> u64 {
+        self.state().applied_calls + self.catalog.progress()
+    }
+
     pub(super) async fn apply_run(&self, run: Vec<EntryResponder<Types>>) -> io::Result<()> {
         let Some(last) = run.last().map(|(entry, _)| entry.log_id) else { return Ok(()) };
         self.flushed_to(last.index).await;
         let mut disk = self.disk.lock().await;
-        let (mut touched, mut pending) = (Touched::new(), Pending::default());
+        let (mut touched, mut pending) = (Touched::new(), Pending::applying());
         let mut outcomes = Vec::with_capacity(run.len());
         for (entry, responder) in &run {
             if batch_of(entry).is_none() {

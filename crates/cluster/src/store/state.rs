@@ -113,6 +113,8 @@ pub(crate) struct State {
     pub(crate) clock: Option<Plausible>,
     /// How long it took to store the last vote.
     pub(crate) vote_time: Duration,
+    /// The engine calls that applying entries has completed.
+    pub(super) applied_calls: u64,
     cached_bytes: usize,
     /// No entry below this index has a body.
     evicted_below: u64,

@@ -99,6 +99,12 @@ impl Catalog {
         self.control.catalog.model().applied
     }
 
+    /// A counter that rises with each partition that a change opens, closes or removes. It distinguishes a
+    /// long change from a stalled one.
+    pub fn progress(&self) -> u64 {
+        self.control.works.progress()
+    }
+
     /// The whole catalog with [`Catalog::applied`], or with 0 if it has none.
     pub fn export(&self) -> Vec<u8> {
         self.control.catalog.model().export()

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -57,6 +58,8 @@ pub(crate) struct Works {
     deferrals: Deferrals,
     rules: Rules,
     events: Events,
+    /// See [`Catalog::progress`](crate::streams::Catalog::progress).
+    progress: AtomicU64,
 }
 
 impl Works {
@@ -79,7 +82,16 @@ impl Works {
             opener,
             rules,
             events,
+            progress: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn progress(&self) -> u64 {
+        self.progress.load(Ordering::Relaxed)
+    }
+
+    fn advance(&self) {
+        self.progress.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Completes recorded deletions, and opens or defers every partition of the catalog.
@@ -225,8 +237,7 @@ impl Works {
         self.trash.removed()
     }
 
-    /// Does what `plan`, which is in the catalog, asks for. All of it, whatever fails; the first
-    /// failure is the error.
+    /// Carries out every step of the committed `plan`, even if some fail. Returns the first failure.
     pub(crate) fn carry_out(&self, model: &Model, plan: &Plan) -> Result<(), ChangeError> {
         let (mut closes, mut begun, mut discarded) = (Vec::new(), Vec::new(), Vec::new());
         let mut failed = None;
@@ -236,6 +247,7 @@ impl Works {
                 Step::Close(id) => closes.push(id),
                 Step::MoveAway(ended) => {
                     self.close_all(std::mem::take(&mut closes));
+                    self.advance();
                     self.deferrals.forget(ended.id);
                     self.journals.forget(ended);
                     if !model.has(ended.id) {
@@ -277,9 +289,14 @@ impl Works {
         failed.map_or(Ok(()), Err)
     }
 
-    /// Opens `entries`, and tells how each went.
+    /// Opens `entries`, and returns the result of each.
     pub(crate) fn open_all(&self, model: &Model, entries: Vec<Entry>) -> Vec<Opened> {
-        self.opener.open_all(model, &self.trash, entries, &Meter::default(), |_| {})
+        self.opener.open_all(model, &self.trash, entries, &Meter::default(), |(_, result)| {
+            // A failed partition is retried without end, which is no progress.
+            if result.is_ok() {
+                self.advance();
+            }
+        })
     }
 
     /// The error for an `unsynced` report. Without an error code, the cause is a full disk.
@@ -299,6 +316,7 @@ impl Works {
             let calls: Vec<_> = run.iter().map(|id| (*id, self.shards.close(*id))).collect();
             for (id, call) in calls {
                 self.close_one(id, call);
+                self.advance();
             }
         }
     }

@@ -42,7 +42,9 @@ fn replicas_of_a_catalog_agree_on_every_kind_of_change() {
     let (engine, follower) = open(builder(&dir, 1).strict_directories(true));
     follower.catalog().import(follower.catalog().export()).wait().unwrap();
     let both = [&leader, &follower];
+    let progress = follower.catalog().progress();
     replicate(&both, |catalog| catalog.add_partitions(0, 0, 2));
+    assert_eq!(follower.catalog().progress(), progress + 2);
     replicate(&both, |catalog| catalog.create_group(0, 0, "g"));
     follower.append_blocking(P, batch(0, 1, 10), Ack::Written).unwrap();
     follower

@@ -78,3 +78,20 @@ fn a_wiped_node_is_another_node_and_a_survivor_can_begin_anew() {
     nodes.keep_only(0);
     nodes.assert_serves(0..3);
 }
+
+#[test]
+fn a_removed_node_reports_its_removal_and_can_be_added_again() {
+    let mut nodes = Nodes::new();
+    nodes.form(3);
+    nodes.kill(2);
+    for node in [2, 1] {
+        nodes.command(0, &["remove", &nodes.peer(node)]).unwrap();
+    }
+    nodes.start(2);
+    for node in [2, 1] {
+        nodes.await_unready(node, "was removed from its cluster");
+    }
+    nodes.kill(2);
+    nodes.command(0, &["add", &nodes.peer(1)]).unwrap();
+    nodes.settle();
+}

@@ -17,7 +17,7 @@ use super::rig::log_id;
 use crate::action::Step;
 use crate::codec::Coded;
 use crate::entry::{Batch, Command, Consumer, End, Entry, Life, Meta, Types, Vote};
-use crate::net::peers::{Details, Holding, Progress, Query, Report, Response};
+use crate::net::peers::{Applied, Details, Holding, Progress, Query, Report, Response};
 use crate::net::{Call, Levels, Reply, Request};
 use crate::replicate::snapshot::{Ends, Sent, Wanted};
 use crate::store::Checkpoint;
@@ -254,8 +254,15 @@ fn level_two(lines: &mut Lines) {
     lines.add("loss", [(Query::AcceptedLoss(life(), 5), Response::AcceptedLoss(Some(5..9)))]);
     lines.add("ends", [None, Some(vec![9])].map(|it| (Wanted::Ok(vec![1]), Ends(it))));
     lines.add("adopt", [Query::AdoptLoss(life(), 5..9)]);
-    let progress = Progress { position: (7, 8), missing_messages: 9, problem: Some("a".into()) };
-    lines.add("progress", [details(Some(progress))]);
+    let progress = Progress {
+        position: (7, 8),
+        missing_messages: 9,
+        problem: Some("a".into()),
+        applied: None,
+    };
+    let applied = Some(Applied { steps: 3, membership_index: 4, members: vec![5] });
+    let all = [progress.clone(), Progress { applied, ..progress }];
+    lines.add("progress", all.map(|it| details(Some(it))));
     lines.add("missing", [levels(Some([(11, 9)].into()))]);
 }
 
