@@ -37,6 +37,11 @@ impl Batch {
         Batch { number: random.next(), count: count as u64, len: (bytes / count).max(HEAD) as u64 }
     }
 
+    /// A batch of `count` messages of `len` bytes.
+    pub fn sized(number: u64, count: u64, len: u64) -> Batch {
+        Batch { number, count, len: len.max(HEAD as u64) }
+    }
+
     pub fn bytes(self) -> u64 {
         self.count * self.len
     }

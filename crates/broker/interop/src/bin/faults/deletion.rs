@@ -1,19 +1,17 @@
 //! Faults that stand in the way of a deletion: disks that fill up, and restarts during its grace period.
-//! Each uses a stream of its own, which no ledger checks.
+//! Each uses a stream of its own.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Node, id, messages, wait_for};
+use corelog_interop::{Node, id, wait_for};
 use iggy::prelude::*;
 
 use crate::logs;
 use crate::random::Random;
 use crate::rig::{Condition, Rig};
+use crate::scratch::{BATCH_BYTES, MIB, Scratch, TOPIC};
 
-const MIB: u64 = 1 << 20;
-const BATCH_BYTES: u64 = MIB / 4;
-const TOPIC: &str = "bulk";
 /// Longer than a node runs between its restarts.
 const GRACE: Duration = Duration::from_secs(8);
 const DELETION_MAX: Duration = Duration::from_secs(90);
@@ -33,11 +31,9 @@ pub fn unequal_disks(rig: &mut Rig, leader: usize, random: &mut Random) -> Resul
     let is_refused = (0..64).any(|step| {
         small.iter().for_each(|&node| rig.disks[node].leave(reserve + 8 * MIB - step * MIB));
         sleep(Duration::from_millis(100));
-        let operator = &mut rig.operator;
-        let sent = operator.session.request(async |client| stream.send(client).await);
         let says_so =
             |node: &Node| node.readiness().is_some_and(|it| it.contains("sends are refused"));
-        operator.runtime.block_on(sent).is_err() && rig.cluster.nodes.iter().any(says_so)
+        !stream.send_once(rig, BATCH_BYTES) && rig.cluster.nodes.iter().any(says_so)
     });
     if !is_refused {
         return Err("sends went on although a majority of the disks was nearly full".to_owned());
@@ -59,8 +55,7 @@ pub fn restart_during_grace(rig: &mut Rig, random: &mut Random) -> Result<(), St
         rig.revive(node, true)?;
         rig.cluster.nodes[node].listening()
     };
-    let partition = format!("streams/{}/topics/0/partitions/0", stream.id);
-    let partition = rig.cluster.nodes[node].data.join(partition);
+    let partition = rig.cluster.nodes[node].data.join(&stream.directory);
     let object = wait_for("an evicted segment", DELETION_MAX, || {
         let prefix = logs::prefix(&partition, rig.buckets[node].as_ref()?)?;
         let is_evicted = !partition.join(format!("{:020}.log", 0)).exists();
@@ -93,60 +88,4 @@ pub fn restart_during_grace(rig: &mut Rig, random: &mut Random) -> Result<(), St
     rig.cluster.nodes[node].args.pop();
     restart(rig, random)?;
     stream.delete(rig)
-}
-
-/// A stream with one partition.
-pub struct Scratch {
-    name: String,
-    id: u32,
-}
-
-impl Scratch {
-    /// Creates one with three segments of `mib` MiB.
-    pub fn create(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
-        let name = format!("scratch-{}", random.next());
-        let options = TopicCreateOptions {
-            partitions_count: Some(1),
-            segment_size: Some((mib * MIB).into()),
-            ..TopicCreateOptions::default()
-        };
-        let id = rig.operator.request("creating a stream", async |client| {
-            let stream = match client.get_stream(&id(&name)).await? {
-                Some(stream) => stream,
-                None => client.create_stream(&name).await?,
-            };
-            if stream.topics.is_empty() {
-                client.create_topic(&id(&name), TOPIC, &options).await?;
-            }
-            Ok(stream.id)
-        })?;
-        let stream = Scratch { name, id };
-        for _ in 0..=3 * mib * MIB / BATCH_BYTES {
-            rig.operator.request("a send", async |client| stream.send(client).await)?;
-        }
-        Ok(stream)
-    }
-
-    async fn send(&self, client: &IggyClient) -> Result<(), IggyError> {
-        let (to, mut batch) =
-            (Partitioning::partition_id(0), messages(&[&"x".repeat(BATCH_BYTES as usize)]));
-        client.send_messages(&id(&self.name), &id(TOPIC), &to, &mut batch).await.map(drop)
-    }
-
-    pub fn store_offset(&self, rig: &mut Rig) -> Result<(), String> {
-        let (consumer, name) = (Consumer::default(), id(&self.name));
-        rig.operator.request("storing an offset", async |client| {
-            client.store_consumer_offset(&consumer, &name, &id(TOPIC), Some(0), 1).await
-        })
-    }
-
-    pub fn delete(&self, rig: &mut Rig) -> Result<(), String> {
-        let name = id(&self.name);
-        rig.operator.request("deleting a stream", async |client| {
-            match client.get_stream(&name).await? {
-                Some(_) => client.delete_stream(&name).await,
-                None => Ok(()),
-            }
-        })
-    }
 }

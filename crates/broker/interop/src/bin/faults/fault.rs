@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use corelog_interop::wait_for;
 
-use crate::backup::Backup;
+use crate::backup::{self, Backup};
 use crate::clock::YEAR;
 use crate::network::Link;
 use crate::operator::Retention;
@@ -45,6 +45,10 @@ pub enum Fault {
     EmptyStreams,
     FullFollower,
     FullVolume,
+    StaleVolume,
+    StaleVolumeWithLaterSends,
+    LostBesideFull,
+    BackupWhileRefilling,
     SwapAddresses,
     RestartDuringGrace,
     RotLeader,
@@ -87,6 +91,10 @@ pub const SCENARIOS: &[(Fault, usize)] = &[
     (Fault::EmptyStreams, 1),
     (Fault::FullFollower, 3),
     (Fault::FullVolume, 1),
+    (Fault::StaleVolume, 1),
+    (Fault::StaleVolumeWithLaterSends, 1),
+    (Fault::LostBesideFull, 1),
+    (Fault::BackupWhileRefilling, 1),
     (Fault::SwapAddresses, 3),
     (Fault::RestartDuringGrace, 1),
     (Fault::RotLeader, 1),
@@ -122,7 +130,13 @@ impl Fault {
         use Fault::*;
         matches!(
             self,
-            PowerCutOne | PowerCutAll | FullDisk | UnequalDisks | FullFollower | FullVolume
+            PowerCutOne
+                | PowerCutAll
+                | FullDisk
+                | UnequalDisks
+                | FullFollower
+                | FullVolume
+                | LostBesideFull
         )
     }
 
@@ -227,6 +241,10 @@ impl Fault {
             Fault::EmptyStreams => volumes::empty_streams(rig, random)?,
             Fault::FullFollower => volumes::full_follower(rig, follower, random)?,
             Fault::FullVolume => volumes::full_volume(rig, any, random)?,
+            Fault::StaleVolume => volumes::stale_volume(rig, 0, random)?,
+            Fault::StaleVolumeWithLaterSends => volumes::stale_volume(rig, 10, random)?,
+            Fault::LostBesideFull => volumes::lost_beside_full(rig, random)?,
+            Fault::BackupWhileRefilling => backup::while_refilling(rig, follower, random)?,
             Fault::SwapAddresses => {
                 rig.swap_addresses(any, random.pick(&rig.others(any)), random)?
             }

@@ -9,10 +9,11 @@
 //! | `damage`, `matrix`, `remedy` | damage to files, its cases, and the recovery from it |
 //! | `retention` | followers with a wrong view of retention |
 //! | `deletion` | unequal disks, and restarts during a grace period |
-//! | `volumes` | volumes that are emptied or fill up |
+//! | `volumes` | volumes that are emptied, return in an older state, or fill up |
 //! | `backup` | backups of running nodes |
 //! | `clock` | a wall clock for each node |
 //! | `operator` | the client that faults use |
+//! | `scratch` | a stream that only one fault uses |
 //! | `rig` | the processes, and healing |
 //! | `network` | proxies that cut or slow links between peers |
 //! | `disk`, `cache` | file systems that lose unsynced data, or fill up |
@@ -43,6 +44,7 @@ mod remedy;
 mod retention;
 mod rig;
 mod round;
+mod scratch;
 mod session;
 mod traffic;
 mod volumes;

@@ -19,7 +19,7 @@ use crate::matrix::{self, Case};
 use crate::network::{Link, Network};
 use crate::operator::{Operator, Retention};
 use crate::random::Random;
-use crate::session::{Session, Shared, Temper};
+use crate::session::{RECOVER_MAX, Session, Shared, Temper};
 
 /// Each seed begins this much further into the matrix: about as far as a round gets.
 const CASES_PER_SEED: usize = 17;
@@ -218,6 +218,20 @@ impl Rig {
     pub fn leader(&self) -> Option<usize> {
         let leads = |&node: &usize| self.cluster.nodes[node].metric("leader") == Some(1);
         self.running().into_iter().find(leads)
+    }
+
+    /// An entry index that covers everything acknowledged before this call.
+    pub fn committed_index(&self) -> Result<u64, String> {
+        let applied = || self.cluster.nodes[self.leader()?].metric("applied_index");
+        // The metric may lag behind an acknowledgement, but its next value does not.
+        let first = wait_for("the leader's applied index", RECOVER_MAX, applied)?;
+        wait_for("a new entry", RECOVER_MAX, || applied().filter(|&index| index > first))
+    }
+
+    /// Waits until `node` has applied the entry at `index`.
+    pub fn await_applied(&self, node: usize, index: u64, limit: Duration) -> Result<(), String> {
+        let applied = || self.cluster.nodes[node].metric("applied_index").filter(|&it| it >= index);
+        wait_for(&format!("entry {index} on node {node}"), limit, applied).map(drop)
     }
 
     /// Sends SIGKILL, SIGSTOP or SIGTERM, whichever leads to `condition`, to all `nodes` at once.

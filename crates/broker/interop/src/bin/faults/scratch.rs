@@ -1,0 +1,117 @@
+//! A stream that only one fault uses, so that the fault controls every offset in it.
+
+use std::cell::{Cell, RefCell};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use corelog_interop::id;
+use iggy::prelude::*;
+
+use crate::batch::Batch;
+use crate::ledger::Ledger;
+use crate::random::Random;
+use crate::rig::Rig;
+use crate::session::Shared;
+use crate::traffic::{contents, poll};
+
+pub const MIB: u64 = 1 << 20;
+pub const BATCH_BYTES: u64 = MIB / 4;
+pub const TOPIC: &str = "bulk";
+
+/// A stream with one partition.
+pub struct Scratch {
+    pub name: String,
+    /// The partition's directory, relative to a data directory.
+    pub directory: PathBuf,
+    ledger: RefCell<Ledger>,
+    next_batch: Cell<u64>,
+    shared: Arc<Shared>,
+}
+
+impl Scratch {
+    /// Creates one with three segments of `mib` MiB.
+    pub fn create(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
+        let stream = Scratch::empty(rig, mib, random)?;
+        (0..=3 * mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(rig, 1, BATCH_BYTES))?;
+        Ok(stream)
+    }
+
+    /// Creates an empty one whose segments hold `mib` MiB.
+    pub fn empty(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
+        let name = format!("scratch-{}", random.next());
+        let options = TopicCreateOptions {
+            partitions_count: Some(1),
+            segment_size: Some((mib * MIB).into()),
+            ..TopicCreateOptions::default()
+        };
+        let id = rig.operator.request("creating a stream", async |client| {
+            let stream = match client.get_stream(&id(&name)).await? {
+                Some(stream) => stream,
+                None => client.create_stream(&name).await?,
+            };
+            if stream.topics.is_empty() {
+                client.create_topic(&id(&name), TOPIC, &options).await?;
+            }
+            Ok(stream.id)
+        })?;
+        let directory = format!("streams/{id}/topics/0/partitions/0").into();
+        Ok(Scratch {
+            name,
+            directory,
+            ledger: RefCell::default(),
+            next_batch: Cell::new(0),
+            shared: rig.shared.clone(),
+        })
+    }
+
+    /// Sends batches of `count` messages of `len` bytes until one is acknowledged.
+    pub fn send(&self, rig: &mut Rig, count: u64, len: u64) -> Result<(), String> {
+        rig.operator.request("a send", async |client| self.append(client, count, len).await)
+    }
+
+    /// Sends one message of `len` bytes, and returns whether it was acknowledged.
+    pub fn send_once(&self, rig: &mut Rig, len: u64) -> bool {
+        let sent = rig.operator.session.request(async |client| self.append(client, 1, len).await);
+        rig.operator.runtime.block_on(sent).is_ok()
+    }
+
+    async fn append(&self, client: &IggyClient, count: u64, len: u64) -> Result<(), IggyError> {
+        let batch = Batch::sized(self.next_batch.replace(self.next_batch.get() + 1), count, len);
+        self.ledger.borrow_mut().sending(batch);
+        let (stream, to) = (id(&self.name), Partitioning::partition_id(0));
+        let reply = client.send_messages(&stream, &id(TOPIC), &to, &mut batch.messages()).await?;
+        let base = reply.confirmations.first().map(|confirmed| confirmed.base_offset);
+        self.shared.check(&self.name, self.ledger.borrow_mut().acknowledged(batch, base));
+        Ok(())
+    }
+
+    /// Polls all messages and checks them against the acknowledgements.
+    pub fn check(&self, rig: &mut Rig) -> Result<(), String> {
+        let (mut ledger, mut from) = (self.ledger.borrow_mut(), 0);
+        loop {
+            let (what, bounds) = (format!("a poll of {} from {from}", self.name), ledger.bounds());
+            let read = async |it: &IggyClient| poll(it, &self.name, (TOPIC, 0), from, 200).await;
+            let polled = rig.operator.request(&what, read)?;
+            ledger.polled(from, bounds, contents(&polled))?;
+            let Some(last) = polled.messages.last() else { return ledger.complete(from) };
+            from = last.header.offset + 1;
+        }
+    }
+
+    pub fn store_offset(&self, rig: &mut Rig) -> Result<(), String> {
+        let (consumer, name) = (Consumer::default(), id(&self.name));
+        rig.operator.request("storing an offset", async |client| {
+            client.store_consumer_offset(&consumer, &name, &id(TOPIC), Some(0), 1).await
+        })
+    }
+
+    pub fn delete(&self, rig: &mut Rig) -> Result<(), String> {
+        let name = id(&self.name);
+        rig.operator.request("deleting a stream", async |client| {
+            match client.get_stream(&name).await? {
+                Some(_) => client.delete_stream(&name).await,
+                None => Ok(()),
+            }
+        })
+    }
+}
