@@ -1,6 +1,6 @@
 # Sourced from the repository's root. Builds the release $previous from git and exports the directory of its
 # programs as CORELOG_OLD_BIN, unless that is set.
-previous=${previous:-8264dd9}
+previous=${previous:-a39515c7}
 
 if [ -z "${CORELOG_OLD_BIN:-}" ]; then
   source=$PWD/target/rollback/$previous
