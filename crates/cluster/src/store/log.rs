@@ -67,7 +67,9 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn purge(&mut self, last: LogId) -> io::Result<()> {
-        self.all_flushed().await;
+        // Later entries may wait for a long change of the catalog, and must not hold up the heartbeats.
+        let end = self.state().last().map_or(0, |it| it.index);
+        self.flushed_to(last.index.min(end)).await;
         self.state().purge(last);
         // Deleting files must not hold up openraft's core.
         let store = self.clone();
