@@ -266,9 +266,10 @@ fn report_unlisted(incarnations: &[u64]) {
 
 fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     let ScrubReport { bytes, damaged, repaired, unchecked, .. } = corelog_broker::scrub(config)?;
+    let outcome = if unchecked == 0 { "complete" } else { "incomplete" };
     let _ = writeln!(
         std::io::stdout(),
-        "scrub complete: bytes verified: {bytes}, damaged: {damaged}, repaired: {repaired}, \
+        "scrub {outcome}: bytes verified: {bytes}, damaged: {damaged}, repaired: {repaired}, \
          unchecked: {unchecked}"
     );
     if damaged > repaired || unchecked > 0 {

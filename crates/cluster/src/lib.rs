@@ -70,6 +70,8 @@ pub use net::auth::{Credentials, CredentialsError};
 pub use node::Node;
 pub use restore::{expect_empty_partition, restore};
 pub use status::{Member, Role, Status};
+#[doc(hidden)]
+pub use store::expected_in_backup;
 
 /// The folder of a data directory that holds the entry log and the checkpoint.
 pub const DIRECTORY: &str = "cluster";

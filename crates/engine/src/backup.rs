@@ -26,6 +26,10 @@
 //! truncating or resetting a partition that has not been copied yet, and its retention and eviction pause.
 //!
 //! An interrupted backup contains the file `BACKUP-INCOMPLETE`, and the engine refuses to open it.
+//! That file also stays if a log has a hole or known damage whose loss was not accepted. The backup then
+//! saves everything else, and fails with a [`Shortfall`]. It does not search for unknown damage.
 
 pub use crate::api::backup::Backup;
-pub use crate::lifecycle::backup::BackupReport;
+#[doc(hidden)]
+pub use crate::lifecycle::backup::Expected;
+pub use crate::lifecycle::backup::{BackupReport, Shortfall};

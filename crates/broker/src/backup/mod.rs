@@ -19,6 +19,7 @@ use std::path::{Path, PathBuf};
 use corelog::Client;
 use corelog::error::{CloseError, IoError, OpenError};
 use corelog::tier::Tier;
+use corelog_cluster::{Cluster, expected_in_backup};
 
 pub use scrub::{ScrubError, scrub};
 pub(crate) use server::Server;
@@ -149,16 +150,15 @@ fn run(config: &Config, to: &Path, is_self_contained: bool) -> Result<BackupRepo
 /// Writes a backup. The error is the text for the operator.
 fn write(
     client: &Client,
+    cluster: Option<&Cluster>,
     data: &Path,
     tier: Option<&Tier>,
     request: &Request,
 ) -> Result<BackupReport, String> {
-    use corelog::error::BackupError::{Closed, Io, NoTier};
+    use corelog::error::BackupError::{Closed, Incomplete, Io, NoTier};
     let to = &request.to;
-    let backup = || match request.is_self_contained {
-        true => client.backup_self_contained(to, tier),
-        false => client.backup(to),
-    };
+    let expected = expected_in_backup(data, client, cluster);
+    let backup = || client.backup_expecting(to, request.is_self_contained, tier, expected);
     match private_dir::create_for(to, private_dir::mode_of_copy(data), Io, || backup().wait()) {
         Ok(done) => Ok(BackupReport {
             path: done.path,
@@ -180,6 +180,7 @@ fn write(
                  with it)",
                 to.display()
             ),
+            Incomplete { .. } => error.to_string(),
             _ if to.join(corelog::format::INCOMPLETE_BACKUP_FILE).exists() => {
                 format!("{error}; {} holds an incomplete backup", to.display())
             }

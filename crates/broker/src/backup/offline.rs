@@ -74,7 +74,7 @@ fn open_and_copy(config: &Config, request: &Request) -> Result<BackupReport, Cau
         false => None,
     };
     let engine = open(config, None)?;
-    let outcome = write(&engine.client(), &config.data, tier.as_ref(), request);
+    let outcome = write(&engine.client(), None, &config.data, tier.as_ref(), request);
     let closed = engine.close_blocking();
     let report = outcome.map_err(Cause::Failed)?;
     match closed {

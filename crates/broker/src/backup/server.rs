@@ -142,8 +142,8 @@ impl Context {
         let spawned = thread::Builder::new().name("broker-backup".to_owned()).spawn(move || {
             let (events, began) = (&context.shared.events, Instant::now());
             events.backup_started(&request.to);
-            let Shared { data, tier, .. } = &*context.shared;
-            let outcome = write(&context.client, data, tier.as_ref(), &request);
+            let Shared { cluster, data, tier, .. } = &*context.shared;
+            let outcome = write(&context.client, cluster.as_ref(), data, tier.as_ref(), &request);
             match &outcome {
                 Ok(report) => events.backup_completed(report, began.elapsed()),
                 Err(error) => events.backup_failed(&request.to, error),

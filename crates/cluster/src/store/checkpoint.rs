@@ -74,7 +74,7 @@ impl Checkpoint {
         Ok(Some(later))
     }
 
-    fn read(path: &Path) -> io::Result<Option<Checkpoint>> {
+    pub(super) fn read(path: &Path) -> io::Result<Option<Checkpoint>> {
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read?,

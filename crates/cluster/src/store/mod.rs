@@ -7,18 +7,23 @@
 //! | `identity` | the node's id and vote, twice, outside the entry log |
 //! | `log`, `writer`, `reader` | openraft's log: appends, their writes, and reads for replication |
 //! | `place` | puts batches into their partitions |
+//! | `discard` | takes batches out of their partitions, and sets the unproven ones aside |
 //! | `machine` | openraft's state machine |
 //! | `checkpoint` | the applied state as a file, which is also the snapshot |
 //! | `staging` | receives the batches of a snapshot |
+//! | `gaps` | proves this node's batches where a snapshot has none |
 //! | `starts` | the partitions' replicated starts |
 //! | `copies` | reads batches from this node or a peer, and for a peer |
 //! | `replay` | reads the entry log at a start, and decides whether damage has cost entries |
 //! | `suspect` | a node that may have lost entries |
 //! | `recover` | makes the partitions match the entry log at a start |
+//! | `forks` | tells a partition's current directory from stale copies of it |
+//! | `proof`, `witnesses` | prove each partition's history at a start, with the peers' help if necessary |
 //! | `salvage` | proves quarantined batches, for this node and its peers |
 //! | `shortened` | keeps the evidence of damage across an interrupted start |
 //! | `history` | the members and the catalog's rows, before the engine opens |
 //! | `found` | makes the node a cluster of one |
+//! | `backup` | what a backup of this node must hold |
 //! | `calls` | retries of engine calls |
 //!
 //! # Invariants
@@ -34,17 +39,24 @@
 //! 5. No follower holds back retention or deletions. An entry whose batch they removed is sent *hollow*.
 //! 6. At level 2, only a committed start deletes. Committed offsets that are missing above it are a hole,
 //!    which the engine repairs from the peers.
-//! 7. A follower without space makes an entry hollow only if no acknowledgement depends on its copy.
+//! 7. A batch is destroyed only if the leader has another in its place, the log ends before it, or a committed
+//!    start has deleted it.
+//! 8. An offset alone proves nothing. A start makes a partition visible only after it has proven its history.
 
+mod backup;
 mod calls;
 mod checkpoint;
 mod copies;
+mod discard;
+mod forks;
 mod found;
+mod gaps;
 mod history;
 mod identity;
 mod log;
 mod machine;
 mod place;
+mod proof;
 mod reader;
 mod recover;
 mod replay;
@@ -58,6 +70,7 @@ mod suspect;
 mod tests;
 mod wal;
 mod wal_files;
+mod witnesses;
 mod writer;
 
 use std::io;
@@ -69,6 +82,7 @@ use corelog::replication::Log;
 use corelog::streams::Catalog;
 use tokio::sync::{mpsc, watch};
 
+pub use backup::expected_in_backup;
 pub(crate) use calls::retry;
 pub(crate) use checkpoint::{Checkpoint, NAMES as CHECKPOINT_FILES, Snapshot};
 pub(crate) use copies::{Fetched, whole_batches};

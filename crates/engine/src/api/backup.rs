@@ -11,7 +11,7 @@ use corelog_io::{IoError, IoOp};
 use corelog_shard::{ClientLimits, ShardThread};
 
 use crate::api::client::Client;
-use crate::lifecycle::backup::{BackupError, BackupReport, Evicted, back_up};
+use crate::lifecycle::backup::{BackupError, BackupReport, Evicted, Expected, back_up};
 use crate::lifecycle::tier::settings::Tier;
 
 type Outcome = Result<BackupReport, BackupError>;
@@ -36,7 +36,7 @@ impl Client {
     /// Writes a consistent copy of the data directory to `path`, which must be new or empty, while
     /// appends and polls continue. See [`backup`](crate::backup) for what it contains.
     pub fn backup(&self, path: impl AsRef<Path>) -> Backup {
-        self.start_backup(path.as_ref(), Evicted::Omit)
+        self.backup_expecting(path.as_ref(), false, None, Expected::default())
     }
 
     /// As [`Client::backup`], but downloads and verifies the evicted segments, so that the backup needs
@@ -44,13 +44,22 @@ impl Client {
     /// it fails if anything was evicted. Of a damaged object it keeps the sound batches, provided that
     /// the loss of the others was accepted.
     pub fn backup_self_contained(&self, path: impl AsRef<Path>, tier: Option<&Tier>) -> Backup {
-        self.start_backup(
-            path.as_ref(),
-            Evicted::Download(tier.map(Tier::for_procedure).map(Box::new)),
-        )
+        self.backup_expecting(path.as_ref(), true, tier, Expected::default())
     }
 
-    fn start_backup(&self, path: &Path, evicted: Evicted) -> Backup {
+    /// For a replication layer: either kind of backup, which is also compared with `expected`.
+    #[doc(hidden)]
+    pub fn backup_expecting(
+        &self,
+        path: &Path,
+        is_self_contained: bool,
+        tier: Option<&Tier>,
+        expected: Expected,
+    ) -> Backup {
+        let evicted = match is_self_contained {
+            true => Evicted::Download(tier.map(Tier::for_procedure).map(Box::new)),
+            false => Evicted::Omit,
+        };
         let (control, path) = (Arc::clone(&self.control), path.to_owned());
         if control.backing_up.swap(true, Ordering::AcqRel) {
             return Backup { started: Err(BackupError::Running) };
@@ -59,7 +68,8 @@ impl Client {
         let ((done, outcome), to) = (oneshot::channel(), path.clone());
         let spawned = thread::Builder::new().name("corelog-backup".to_owned()).spawn(move || {
             let client = control.shards.client(&ClientLimits::default());
-            let result = back_up(&control.works, &to, &client, &control.catalog.jobs(), &evicted);
+            let result =
+                back_up(&control.works, &to, &client, &control.catalog.jobs(), &evicted, &expected);
             drop((running, client, control));
             let _ = done.send(result);
         });

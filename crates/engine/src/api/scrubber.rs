@@ -111,16 +111,23 @@ impl Drop for Scrubber {
 }
 
 impl Control {
-    /// In order, without those that were never used: a request would create their directories.
-    pub(crate) fn used_partitions(&self) -> Vec<PartitionId> {
+    /// The partitions and their incarnations, in order. Those that were never used are left out, because
+    /// a request would create their directories.
+    pub(crate) fn used_partitions(&self) -> Vec<(PartitionId, u64)> {
         let model = self.catalog.model();
         let all = model.incarnations().into_iter();
         let mut all: Vec<_> =
-            all.map(|(incarnation, id)| (id, model.is_unmade(incarnation))).collect();
+            all.map(|(incarnation, id)| (id, incarnation, model.is_unmade(incarnation))).collect();
         drop(model);
-        all.retain(|(id, is_unmade)| !is_unmade || self.works.dir().partition(*id).exists());
+        all.retain(|(id, _, is_unmade)| !is_unmade || self.works.dir().partition(*id).exists());
         all.sort_unstable();
-        all.into_iter().map(|(id, _)| id).collect()
+        all.into_iter().map(|(id, incarnation, _)| (id, incarnation)).collect()
+    }
+
+    /// True if the partition was deleted or purged. The catalog records that before the partition closes,
+    /// so a check that calls this after its last read can discard whatever the deletion has caused.
+    pub(crate) fn is_deleted(&self, id: PartitionId, incarnation: u64) -> bool {
+        self.catalog.model().incarnation(id) != Some(incarnation)
     }
 
     pub(crate) fn scrub_status(&self) -> MutexGuard<'_, Option<ScrubStatus>> {
@@ -175,11 +182,13 @@ impl Worker {
         self.control.events.scrub_started(self.record.report != ScrubReport::default());
         self.publish(&Scrubbed::default());
         let mut stored: Option<Instant> = None;
-        for id in self.control.used_partitions().into_iter().filter(|id| *id >= first) {
+        for (id, incarnation) in
+            self.control.used_partitions().into_iter().filter(|it| it.0 >= first)
+        {
             let mut next = Some(if id == first { offset } else { 0 });
             while let Some(offset) = next {
                 self.record.next = Some((id, offset));
-                let step = self.step(id, offset).await?;
+                let step = self.step(id, incarnation, offset).await?;
                 if stored.is_none_or(|at| at.elapsed() >= STORE_EVERY) {
                     self.store();
                     stored = Some(Instant::now());
@@ -202,19 +211,26 @@ impl Worker {
         Some(())
     }
 
-    async fn step(&self, id: PartitionId, offset: u64) -> Option<Scrubbed> {
-        let mut skipped = Scrubbed::default();
-        for _ in 0..ATTEMPTS {
+    async fn step(&self, id: PartitionId, incarnation: u64, offset: u64) -> Option<Scrubbed> {
+        let (mut skipped, mut attempts) = (Scrubbed::default(), 0);
+        let error = loop {
+            attempts += 1;
             match self.client.scrub(id, offset, self.options.bytes_per_second).await {
-                Ok(step) => return Some(step),
                 Err(ControlError::Unavailable(Unavailable::Closed)) => return None,
+                _ if self.control.is_deleted(id, incarnation) => return Some(skipped),
+                Ok(step) => return Some(step),
+                // It is still being created.
                 Err(ControlError::Unavailable(Unavailable::UnknownPartition(_))) => {
                     return Some(skipped);
                 }
-                Err(ControlError::Unavailable(Unavailable::PartitionFailed(_))) => break,
+                Err(error @ ControlError::Unavailable(Unavailable::PartitionFailed(_))) => {
+                    break error;
+                }
+                Err(error) if attempts == ATTEMPTS => break error,
                 Err(_) => Delay::new(LOOK_EVERY).await,
             }
-        }
+        };
+        self.control.events.scrub_failed(self.control.shards.owner(id), id, &error);
         skipped.unchecked = 1;
         Some(skipped)
     }

@@ -2,8 +2,12 @@
 //!
 //! The marker of an incomplete backup is the first thing to become durable and the last to go. Until
 //! the end the catalog is an invalid file, so that releases that do not know the marker refuse it too.
+//! If the source lacks messages, everything else is copied and only the marker stays.
 
 mod remote;
+mod shortfall;
+
+pub use shortfall::{Expected, Shortfall};
 
 use std::fs;
 use std::ops::Range;
@@ -31,7 +35,8 @@ use crate::limits::BUSY_WAIT;
 /// Partitions that flush at a time.
 const SNAPSHOTS_IN_FLIGHT: usize = 64;
 
-const MARKER_TEXT: &str = "This backup is being written or was interrupted. Do not restore it.\n";
+const MARKER_TEXT: &str =
+    "This backup is being written, was interrupted or lacks messages. Do not restore it.\n";
 
 /// A completed backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -124,6 +129,15 @@ pub enum BackupError {
         /// The store's location and the object's key.
         object: String,
     },
+    /// The data directory lacks messages that were neither deleted nor accepted as lost. Everything else
+    /// was saved, and the backup opens once `marker` is removed.
+    #[error("the backup is incomplete: {shortfall}. Everything else was saved; to use it anyway, remove {}", marker.display())]
+    Incomplete {
+        /// What the backup lacks.
+        shortfall: Shortfall,
+        /// The file that marks it as incomplete.
+        marker: PathBuf,
+    },
 }
 
 pub(crate) fn refuse_incomplete(dir: &DataDir) -> Result<(), OpenError> {
@@ -140,6 +154,7 @@ pub(crate) fn back_up(
     client: &Client,
     jobs: &Jobs,
     evicted: &Evicted,
+    expected: &Expected,
 ) -> Result<BackupReport, BackupError> {
     let from = works.dir();
     let to = prepare(from, to)?;
@@ -152,14 +167,21 @@ pub(crate) fn back_up(
     let is_closed = || jobs.is_closed();
     let mut copier = Copier::new(&is_closed);
     let (mut downloaded_bytes, mut omitted_messages, mut omitted_bytes) = (0, 0, 0);
+    let mut shortfall = Shortfall { missing: Vec::new(), warning: expected.warning.clone() };
     let copy = |(entry, snapshot): (&Entry, Option<Snapshot>)| -> Result<(), BackupError> {
         let (from, to) = (from.partition(entry.id), to.partition(entry.id));
-        let Some(mut snapshot) = snapshot else { return Ok(create_empty(entry.incarnation, &to)?) };
+        let committed = expected.committed.get(&entry.incarnation).cloned().unwrap_or_default();
+        let Some(mut snapshot) = snapshot else {
+            shortfall.missing.extend((!committed.is_empty()).then_some((entry.id, committed)));
+            return Ok(create_empty(entry.incarnation, &to)?);
+        };
+        snapshot.set_committed(&committed);
         if let Evicted::Download(tier) = evicted {
             let store = tier.as_ref().map(|tier| &*tier.store);
             let download = Download { store, entry, to: &to, is_closed: &is_closed };
             downloaded_bytes += download.run(&mut snapshot, &from, &mut copier)?;
         }
+        shortfall.missing.extend(snapshot.missing().into_iter().map(|it| (entry.id, it)));
         let (messages, bytes) = remote::omitted(&snapshot);
         omitted_messages += messages;
         omitted_bytes += bytes;
@@ -176,7 +198,12 @@ pub(crate) fn back_up(
         owner_file::disown(from, &to)?;
     }
     catalog.write(&to.catalog())?;
-    durable::remove(&to.root().join(INCOMPLETE_BACKUP_FILE))?;
+    let marker = to.root().join(INCOMPLETE_BACKUP_FILE);
+    if shortfall != Shortfall::default() {
+        sync_dir(to.root())?;
+        return Err(BackupError::Incomplete { shortfall, marker });
+    }
+    durable::remove(&marker)?;
     Ok(BackupReport {
         path: to.root().to_owned(),
         partitions: catalog.partitions.len(),

@@ -7,8 +7,10 @@ use std::thread;
 
 use corelog::consumers::ConsumerKey;
 use corelog::error::{BackupError, ChangeError, OpenError};
+use corelog::repair::{LossId, accept_loss};
 use corelog::streams::rebuild_catalog;
 use corelog::{Ack, PartitionId, TopicConfig};
+use corelog_format::segment_file_name;
 use corelog_testkit::wait::until;
 
 use crate::replication::{replica, segments, stamped};
@@ -136,4 +138,43 @@ fn a_failed_backup_is_recognised_and_unsuitable_destinations_are_refused() {
     // As a release that does not know the marker sees it.
     fs::remove_file(backup.join("BACKUP-INCOMPLETE")).unwrap();
     assert!(matches!(builder(&backup, 1).open().err(), Some(OpenError::Catalog(_))));
+}
+
+#[test]
+fn a_backup_with_holes_fails_and_saves_the_rest_until_the_loss_is_accepted() {
+    let dir = fresh_dir("backup_holes");
+    let data = dir.join("data");
+    let (engine, client) = with_topic(&data, 1, small_segments());
+    for tag in 0..18 {
+        client.append_blocking(P, batch(tag, 1, 300_000), Ack::Written).unwrap();
+    }
+    engine.close_blocking().unwrap();
+    let file = |segment| partition_dir(&data, P).join(segment_file_name(segment));
+    fs::remove_file(file(0)).unwrap();
+    fs::File::options().write(true).open(file(8)).unwrap().set_len(700_000).unwrap();
+    let (_engine, client) = reopened(&data, 1);
+    let error = client.backup(dir.join("partial")).wait().unwrap_err();
+    let BackupError::Incomplete { shortfall, marker } = error else { panic!("{error}") };
+    assert_eq!(shortfall.missing, [(P, 0..4), (P, 10..12)]);
+    fs::remove_file(marker).unwrap();
+    let (_copy, copy) = reopened(&dir.join("partial"), 1);
+    assert_eq!(poll_all(&copy, P, 12, 1 << 20).len(), 6);
+    for (id, offsets) in shortfall.missing {
+        accept_loss(&client, &LossId::Messages(id, offsets)).unwrap();
+    }
+    client.backup(dir.join("accepted")).wait().unwrap();
+}
+
+#[test]
+fn a_backup_of_a_refilling_replica_fails_before_and_after_a_restart() {
+    let dir = fresh_dir("backup_refilling");
+    let assert_incomplete = |client: &corelog::Client, name| {
+        let error = client.backup(dir.join(name)).wait().unwrap_err().to_string();
+        assert!(error.contains(&format!("offsets 2 to 1999 of {P}")), "{error}");
+    };
+    let (engine, client) = replica(&dir.join("data"), 2);
+    client.log(P).expect_offsets(0..2_000).wait().unwrap();
+    assert_incomplete(&client, "running");
+    engine.close_blocking().unwrap();
+    assert_incomplete(&reopened(&dir.join("data"), 1).1, "stopped");
 }

@@ -2,12 +2,17 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::sync::Arc;
+use std::pin::Pin;
+use std::sync::{Arc, mpsc};
+use std::thread;
 use std::time::Duration;
 
-use corelog::repair::{ScrubOptions, ScrubStatus, Scrubber};
+use bytes::Bytes;
+use corelog::repair::{ScrubOptions, ScrubStatus, Scrubber, find_losses};
+use corelog::streams::Catalog;
 use corelog::{Ack, Client, Poll};
 use corelog_format::segment_file_name;
+use corelog_storage::{RepairSource, SourceError};
 use corelog_testkit::wait::until;
 
 use crate::support::{
@@ -79,4 +84,48 @@ fn a_due_scrub_starts_by_itself_and_resumes_after_a_restart() {
     let after = status_when(&client, |status| status.completed_us > 0).total.bytes;
     assert!(after > 0 && before + after <= bytes, "{before} and {after} of {bytes}");
     assert_eq!(scrubber.scrub_now().unwrap().bytes, bytes);
+}
+
+/// A source that reports each read, and blocks it until the catalog differs from `before`.
+struct AwaitsDeletion {
+    reads: mpsc::Sender<()>,
+    catalog: Catalog,
+    before: Vec<u8>,
+}
+
+impl RepairSource for AwaitsDeletion {
+    fn read(&self, _: u64) -> Pin<Box<dyn Future<Output = Result<Bytes, SourceError>>>> {
+        let _ = self.reads.send(());
+        until("the deletion", || self.catalog.export(), |it| *it != self.before);
+        Box::pin(std::future::ready(Err(SourceError::Unavailable("deleted".to_owned()))))
+    }
+}
+
+#[test]
+fn a_topic_that_is_deleted_or_purged_during_a_check_has_no_findings() {
+    for (purges, scrubs) in [(true, false), (true, true), (false, false), (false, true)] {
+        let dir = fresh_dir(&format!("check-deleted-{purges}-{scrubs}"));
+        let (_engine, client) = with_topic(&dir, 1, small_segments());
+        client.append_blocking(P, batch(0, 1, 300_000), Ack::Durable).unwrap();
+        let path = partition_dir(&dir, P).join(segment_file_name(0));
+        File::options().write(true).open(path).unwrap().write_all_at(b"damage", 1_000).unwrap();
+        let ((reads, read), catalog) = (mpsc::channel(), client.catalog());
+        let before = catalog.export();
+        let source = AwaitsDeletion { reads, catalog: client.catalog(), before };
+        client.log(P).set_repair_source(Some(Arc::new(source))).wait().unwrap();
+        let deletion = thread::spawn(move || {
+            read.recv().unwrap();
+            if purges { catalog.purge_topic(0, 0) } else { catalog.delete_topic(0, 0) }
+                .wait()
+                .unwrap();
+        });
+        if scrubs {
+            let scrubber = Scrubber::start(&client, ScrubOptions::default()).unwrap();
+            let report = scrubber.scrub_now().unwrap();
+            assert_eq!((report.damaged, report.unchecked), (0, 0));
+        } else {
+            assert_eq!(find_losses(&client, true).unwrap(), []);
+        }
+        deletion.join().unwrap();
+    }
 }

@@ -280,6 +280,7 @@ impl<'a> Process<'a> {
                     if snapshot.end().next_offset < oracle.log().end && !self.has_had_error() {
                         return Err(format!("{snapshot:?} lacks earlier appends"));
                     }
+                    world.check_coverage(&snapshot, self.has_had_error())?;
                     let seen = world.back_up(&snapshot, oracle.sound_from())?;
                     oracle.done(Done::Read(seen))?;
                 }

@@ -149,6 +149,42 @@ impl World {
         Ok(())
     }
 
+    /// A snapshot is complete, or says that it is not: each offset is in a file, is left to the bucket,
+    /// or is reported as missing. Only a read error excuses reporting an offset that a file holds.
+    pub(super) fn check_coverage(&self, snapshot: &Snapshot, has_had_error: bool) -> Checked {
+        let (mut stored, missing) = (BTreeSet::new(), snapshot.missing());
+        for segment in snapshot.sealed() {
+            let bytes = self.sim.disk().contents(segment_path(*segment)).unwrap_or_default();
+            let mut rest = &bytes[..];
+            while let Ok(batch) = BatchHeader::parse(rest)
+                && let Some(after) = rest.get(batch.batch_length as usize..)
+            {
+                stored.extend((batch.base_offset..).take(batch.message_count as usize));
+                rest = after;
+            }
+        }
+        for offset in snapshot.evicted().start..snapshot.end().segment {
+            let is_in_bucket = snapshot.remote().is_some_and(|known| match known.holding(offset) {
+                Some(object) => !object.is_damaged,
+                // The local copy of the bucket's manifest may be outdated.
+                None => (known.end()..snapshot.evicted().end).contains(&offset),
+            });
+            let is_reported = missing.iter().any(|it| it.contains(&offset));
+            match (stored.contains(&offset), is_reported) {
+                (false, false) if !is_in_bucket => {
+                    return Err(format!("a backup silently lacks offset {offset}: {snapshot:?}"));
+                }
+                (true, true) if !has_had_error => {
+                    return Err(format!(
+                        "a backup reports offset {offset}, which it has: {snapshot:?}"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
     /// Links the snapshot's sealed segments, as a backup does, and returns what the backup holds
     /// from the first segment at or after offset `from`.
     pub(super) fn back_up(&self, snapshot: &Snapshot, from: u64) -> Checked<Seen> {

@@ -5,9 +5,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
-use corelog_io::store::found;
 use corelog_io::{Clock, IoError, Platform};
 
 use super::publish::Tiering;
@@ -67,7 +65,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             None => {
                 let known = inner.view.bucket().map(|(_, remote)| remote.known.borrow());
                 let end = known.and_then(|known| Some(known.from(offset).first()?.end));
-                Some(end.unwrap_or(u64::MAX).min(inner.files.local_start()))
+                let end = end.unwrap_or(u64::MAX).min(inner.files.local_start());
+                scrub.checked(scrub.evicted(offset..end));
+                Some(end)
             }
         };
         match (next, &inner.tiering) {
@@ -76,6 +76,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             }
             (Some(_), None) => {}
             (None, _) => scrub.checked(scrub.manifests().await),
+        }
+        if next.is_some_and(|next| inner.files.undeleted(offset..next).is_empty()) {
+            scrub.result.replace_with(|it| Scrubbed { bytes: it.bytes, ..Scrubbed::default() });
         }
         repairer.record_damage().await;
         scrub.pause(SEGMENT_COST).await.map_err(|_| AppendError::Closed)?;
@@ -137,6 +140,25 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         (bytes == u64::MAX).then_some(offsets.end)
     }
 
+    /// Checks that the bucket lists the evicted `offsets`.
+    fn evicted(&self, offsets: Range<u64>) -> Result<(), TierError> {
+        let log = &self.inner.files;
+        let no_store = || TierError::unavailable(Condition::NoStore.to_string());
+        let unknown = log.bucket().ok_or_else(no_store)?.1.unknown();
+        if unknown.contains(&offsets.start) {
+            return Err(TierError::unavailable("the bucket's manifest has not been read"));
+        }
+        if log.listed(offsets.start).is_none()
+            && let Some(hole) =
+                log.evicted_holes().into_iter().find(|it| it.contains(&offsets.start))
+            && let Some(Range { start, end }) = log.gaps.first_uncovered(log.undeleted(hole))
+        {
+            log.shared.tell(&Notice::ScrubFoundDamage { segment: offsets.start, start, end });
+            self.found(false);
+        }
+        Ok(())
+    }
+
     /// Checks the published segments that begin within `offsets`.
     async fn objects(
         &self,
@@ -162,11 +184,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
             let has_log = if is_local() || suspicion().is_some() || segment.bytes == 0 {
                 tier.is_intact(object, &async |len| self.pace(len).await).await?
             } else {
-                let key = segment.key(object.incarnation, FileKind::Log);
-                let last = tier.store.get_range(&key, segment.bytes - 1..segment.bytes).await;
-                found(last)?.is_some_and(|last| !last.is_empty())
+                tier.has_last_byte(object).await?
             };
-            if has_log && tier.stored_index(object).await?.is_some() {
+            if has_log && tier.has_index(object).await? {
                 remote.suspects.borrow_mut().remove(&segment.base);
                 // The local file may have been put back from a backup.
                 if segment.is_damaged && is_local() {
@@ -202,6 +222,9 @@ impl<P: Platform, A: Answer> Scrub<'_, P, A> {
         }
         if let Some(tiering) = &inner.tiering {
             tiering.scrub_manifests().await;
+            if !tiering.remote.known.borrow().segments.is_empty() {
+                tiering.tier.require_bucket(inner.view.place.incarnation).await?;
+            }
         }
         Ok(())
     }

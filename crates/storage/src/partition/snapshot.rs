@@ -14,7 +14,7 @@ use corelog_io::Platform;
 
 use super::{Inner, Partition};
 use crate::batch::{Ack, Answer};
-use crate::condition::Operation;
+use crate::condition::{Condition, Operation};
 use crate::consumers::CONSUMERS_FILE;
 use crate::dir::manifest::{MANIFEST_FILE, empty_at};
 use crate::error::{AppendError, LogError};
@@ -36,6 +36,8 @@ pub struct Snapshot {
     gaps: Vec<Range<u64>>,
     forks: Vec<Fork>,
     damaged: BTreeSet<u64>,
+    /// The offsets that neither a file nor an evicted object holds, including those given up.
+    holes: Vec<Range<u64>>,
     _pin: Arc<()>,
 }
 
@@ -60,6 +62,7 @@ impl Snapshot {
             sealed: Vec::new(),
             gaps: Vec::new(),
             damaged: BTreeSet::new(),
+            holes: Vec::new(),
             forks: vec![Fork { offset: end, epoch: last_timestamp.saturating_add(1) }],
             _pin: Arc::default(),
         };
@@ -97,6 +100,48 @@ impl Snapshot {
     /// The offsets that a copy may lack: deleted ones, and accepted losses.
     pub fn given_up(&self) -> impl Iterator<Item = Range<u64>> {
         self.gaps.iter().cloned().chain(std::iter::once(0..self.log_start.max(self.visible_start)))
+    }
+
+    /// The offsets that the log should hold and a copy would lack, in order. Unless this is empty, the
+    /// copy is incomplete. A range ends at `u64::MAX` if a lost journal may have held further messages.
+    ///
+    /// It covers missing and shortened files, a replica's holes, and damage that has been reported.
+    /// Other files are not verified.
+    pub fn missing(&self) -> Vec<Range<u64>> {
+        let mut missing = self.holes.clone();
+        // A copy that refers to the bucket repairs its files from there.
+        let published = self.remote.iter().flat_map(|it| it.from(self.manifest.first_offset));
+        let sound = published.filter(|it| !it.is_damaged).map(|it| it.base..it.end);
+        self.given_up().chain(sound).for_each(|covered| subtract(&mut missing, &covered));
+        missing.sort_unstable_by_key(|it| it.start);
+        missing.dedup_by(|next, last| {
+            let is_adjacent = next.start <= last.end;
+            if is_adjacent {
+                last.end = last.end.max(next.end);
+            }
+            is_adjacent
+        });
+        missing
+    }
+
+    /// True if the local files hold none of `offsets`.
+    pub fn lacks_all(&self, offsets: &Range<u64>) -> bool {
+        let mut local = Vec::from([offsets.clone()]);
+        subtract(&mut local, &(0..self.manifest.first_offset));
+        self.holes.iter().for_each(|hole| subtract(&mut local, hole));
+        local.is_empty()
+    }
+
+    /// Records that the copy of `offsets` was verified, and lacks only `lost`.
+    pub fn set_verified(&mut self, offsets: &Range<u64>, lost: Vec<Range<u64>>) {
+        subtract(&mut self.holes, offsets);
+        self.holes.extend(lost);
+    }
+
+    /// Records a replica's committed start and end. Its files alone do not show them.
+    pub fn set_committed(&mut self, offsets: &Range<u64>) {
+        self.visible_start = self.visible_start.max(offsets.start);
+        self.holes.push(self.mark_of_copy().next_offset..offsets.end);
     }
 
     /// Describes a copy that has the evicted segments too, and does not refer to the bucket. Timestamps
@@ -148,9 +193,17 @@ impl Snapshot {
     }
 }
 
+/// Removes the offsets `covered` from `ranges`, and drops the empty ranges.
+fn subtract(ranges: &mut Vec<Range<u64>>, covered: &Range<u64>) {
+    let split =
+        |it: &Range<u64>| [it.start..it.end.min(covered.start), it.start.max(covered.end)..it.end];
+    *ranges = ranges.iter().flat_map(split).filter(|it| !it.is_empty()).collect();
+}
+
 impl<P: Platform, A: Answer> Partition<P, A> {
     /// Flushes what was appended before the call and describes the durable prefix. If the flush fails,
-    /// as on a poisoned partition, that is what was durable before.
+    /// as on a poisoned partition, that is what was durable before. A log with holes has a snapshot too,
+    /// so that the rest can be saved; the caller must check [`Snapshot::missing`].
     ///
     /// # Errors
     /// The partition's condition refuses [`Operation::Backup`].
@@ -189,7 +242,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             };
             let sealed = inner.view.segments.borrow().all().filter(|s| *s < mark.segment).collect();
             let gaps = inner.files.gaps.repaired().into_iter().filter(|gap| gap.end > log_start);
-            Ok(Snapshot {
+            let mut snapshot = Snapshot {
                 manifest,
                 log_start,
                 visible_start: inner.view.visible_start.get(),
@@ -200,13 +253,44 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 gaps: gaps.collect(),
                 forks: inner.files.forks(),
                 damaged: inner.repairer.get().map(|it| it.damage_records().0).unwrap_or_default(),
+                holes: Vec::new(),
                 _pin: pin,
-            })
+            };
+            snapshot.holes = Box::pin(inner.find_holes(&snapshot)).await?;
+            Ok(snapshot)
         }
     }
 }
 
 impl<P: Platform, A: Answer> Inner<P, A> {
+    /// Compares the files of `snapshot`, which pins them, with the offsets that they should hold.
+    async fn find_holes(&self, snapshot: &Snapshot) -> Result<Vec<Range<u64>>, AppendError> {
+        let (log, end) = (&self.files, snapshot.end());
+        let bases = [&snapshot.sealed[..], &[end.segment]].concat();
+        let mut holes = [log.evicted_holes(), log.evicted_damage(&snapshot.damaged)].concat();
+        holes.push(snapshot.manifest.first_offset..bases[0]);
+        if log.status.holds(Condition::JournalLost) {
+            holes.push(snapshot.mark_of_copy().next_offset..u64::MAX);
+        }
+        // This measures the sealed files, which reveals those that end early.
+        log.local_segments().await;
+        let sealed = bases.windows(2).map(|pair| (pair[0]..pair[1], u64::MAX));
+        for (offsets, bytes) in sealed.chain([(end.segment..end.next_offset, end.position)]) {
+            let is_short = bytes == u64::MAX && !log.is_full_length(offsets.start).await;
+            if is_short || snapshot.damaged.contains(&offsets.start) {
+                match log.lost_in_file(offsets.clone(), bytes).await {
+                    Ok(lost) => holes.extend(lost),
+                    Err(_) => {
+                        self.check(Operation::Backup)?;
+                        // A file that cannot be read is not proven to hold anything.
+                        holes.push(offsets);
+                    }
+                }
+            }
+        }
+        Ok(holes)
+    }
+
     /// The batches from `offset` to `end`, if the backlog has them all.
     fn journaled(&self, offset: u64, end: u64) -> Option<Vec<Entry>> {
         let entries: Vec<Entry> = self.view.in_backlog(|backlog| {

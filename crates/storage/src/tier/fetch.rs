@@ -248,7 +248,7 @@ impl<P: Platform> Tier<P> {
         Ok(Some(summary.index))
     }
 
-    /// Bytes of the log. `None` only if it is missing twice from a bucket that should have it. Fails with
+    /// Bytes of the log. `None` only if it is missing from a bucket that should have it. Fails with
     /// `Conflict` if the bucket lists another object in its place.
     async fn get_log(
         &self,
@@ -277,7 +277,8 @@ impl<P: Platform> Tier<P> {
         let is_listed =
             |stored: RemoteManifest| stored.holding(segment.base).is_none_or(|s| *s == segment);
         if RemoteManifest::decode(&manifest, incarnation).is_ok_and(is_listed) {
-            return Ok(None);
+            // The bucket may have come back only after the log was requested.
+            return found(self.store.get_range(&key, range).await);
         }
         let why =
             format!("{key} is missing, and the bucket's manifest differs from the local copy");

@@ -1,10 +1,12 @@
 //! Downloads a whole log object in bounded memory, to verify it.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corelog_format::checksum::Xxh3Stream;
-use corelog_format::tier::{Summary, Walk};
+use corelog_format::tier::{CATALOG_KEY, Summary, Walk, manifest_key};
 use corelog_format::{FileKind, IndexEntry};
 use corelog_io::store::found;
 use corelog_io::{IoError, Platform, Spawn};
@@ -20,6 +22,46 @@ pub(super) const WINDOW_MAX: usize = 8;
 const FAST: Duration = Duration::from_millis(500);
 
 impl<P: Platform> Tier<P> {
+    /// Fails unless the store has the partition's manifest or the catalog. An unmounted directory or a
+    /// misrouted proxy reports every object as missing, which proves nothing about any of them.
+    pub(crate) async fn require_bucket(&self, incarnation: u64) -> Result<(), TierError> {
+        for key in [&manifest_key(incarnation), CATALOG_KEY] {
+            if found(self.store.get_range(key, 0..1).await)?.is_some() {
+                return Ok(());
+            }
+        }
+        Err(TierError::unavailable(
+            "the store reports every object as missing; check its URL, mount or proxy",
+        ))
+    }
+
+    /// Repeats a read of a log that was reported as missing. The result is empty if it really is.
+    async fn reread_missing(&self, object: Object, range: Range<u64>) -> Result<Bytes, TierError> {
+        self.require_bucket(object.incarnation).await?;
+        let key = object.segment.key(object.incarnation, FileKind::Log);
+        Ok(found(self.store.get_range(&key, range).await)?.unwrap_or_default())
+    }
+
+    /// True if the log, which must not be empty, exists and has its full length.
+    pub(crate) async fn has_last_byte(&self, object: Object) -> Result<bool, TierError> {
+        let key = object.segment.key(object.incarnation, FileKind::Log);
+        let range = object.segment.bytes - 1..object.segment.bytes;
+        let last = match found(self.store.get_range(&key, range.clone()).await)? {
+            Some(last) => last,
+            None => self.reread_missing(object, range).await?,
+        };
+        Ok(!last.is_empty())
+    }
+
+    /// True if the index exists and is sound.
+    pub(crate) async fn has_index(&self, object: Object) -> Result<bool, TierError> {
+        if self.stored_index(object).await?.is_some() {
+            return Ok(true);
+        }
+        self.require_bucket(object.incarnation).await?;
+        Ok(self.stored_index(object).await?.is_some())
+    }
+
     /// True if the log has the checksum of its upload, in one of two reads. `pace` is awaited with the
     /// length of each piece, and ends the read by failing.
     pub(crate) async fn is_intact(
@@ -80,16 +122,20 @@ impl<P: Platform> Tier<P> {
         let (key, len) =
             (object.segment.key(object.incarnation, FileKind::Log), object.segment.bytes);
         let _turn = self.read_backs.take(WINDOW_MAX.min(len.div_ceil(PIECE_BYTES) as usize)).await;
-        let request =
-            |at| (self.now_us(), self.store.get_range(&key, at..len.min(at + PIECE_BYTES)));
+        let range = |at: u64| at..len.min(at + PIECE_BYTES);
+        let request = |at| (at, self.now_us(), self.store.get_range(&key, range(at)));
         let mut requests = (0..len).step_by(PIECE_BYTES as usize).map(request);
         let (mut in_flight, mut window) = (VecDeque::new(), 1_usize);
         loop {
             in_flight.extend(requests.by_ref().take(window.saturating_sub(in_flight.len())));
-            let Some((since_us, piece)) = in_flight.pop_front() else { return Ok(()) };
-            let Some(piece) = found(piece.await)?.filter(|piece| !piece.is_empty()) else {
-                return Ok(());
+            let Some((at, since_us, piece)) = in_flight.pop_front() else { return Ok(()) };
+            let piece = match found(piece.await)? {
+                Some(piece) => piece,
+                None => self.reread_missing(object, range(at)).await?,
             };
+            if piece.is_empty() {
+                return Ok(());
+            }
             let is_slow = is_over(FAST, since_us, self.now_us());
             window = if is_slow { 1 } else { WINDOW_MAX.min(window + 1) };
             self.count(|stats| stats.verified_bytes += piece.len() as u64);

@@ -34,11 +34,11 @@ fn row(condition: Condition) -> Option<(&'static [Command], &'static str)> {
     use Condition::*;
     Some(match condition {
         Serving => (&[], ""),
-        NoStore => (&[PollEvicted, Losses, HandOver], "--tier"),
+        NoStore => (&[PollEvicted, Scrub, Losses, HandOver], "--tier"),
         OffsetsUnread => (&[Ready, Backup, Scrub, Send, HandOver], "consumer_offsets"),
         Diverged => (&[Ready, HandOver], "--take-over"),
-        BehindBucket => (&[Ready, Send, HandOver], "--take-over"),
-        JournalLost => (&[Ready, Losses, Send, HandOver], "--losses"),
+        RestoredBackup | BehindBucket => (&[Ready, Send, HandOver], "--take-over"),
+        JournalLost => (&[Ready, Backup, Losses, Send, HandOver], "--losses"),
         DirectoryLost => (&[Ready, Backup, Scrub, Losses, Send, HandOver], "--losses"),
         // It does not outlast a restart; `losses.rs` follows its remedy.
         FilesRemoved => return None,
@@ -49,7 +49,7 @@ fn row(condition: Condition) -> Option<(&'static [Command], &'static str)> {
 /// Leaves a stopped directory that opens in `condition`.
 fn cause(place: &Place, condition: Condition) {
     let (mut broker, partition) = (place.filled(5), place.path(PARTITION));
-    if let Condition::Diverged | Condition::BehindBucket = condition {
+    if let Condition::RestoredBackup | Condition::Diverged | Condition::BehindBucket = condition {
         run(place, "data", "--backup older", 0, "backup complete");
         broker.send(5..9);
         broker.await_value("evicted_segments_total", 2);
@@ -65,6 +65,10 @@ fn cause(place: &Place, condition: Condition) {
             if condition == Condition::Diverged {
                 place.start("data", "--tier off").send(5..9);
             }
+        }
+        Condition::RestoredBackup => {
+            fs::remove_dir_all(place.path("data")).unwrap();
+            fs::rename(place.path("older"), place.path("data")).unwrap();
         }
         Condition::JournalLost => {
             place.start("data", JOURNAL).http.await_value("corelog_journal_active", 1.0);
@@ -102,7 +106,9 @@ fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<St
         let must_fail = failing.contains(&command);
         let (has_succeeded, text) = match command {
             Ready => {
-                let is_settled = |it: &(u16, String)| (it.0 == 503) == must_fail;
+                let starting = Condition::Starting.to_string();
+                let is_settled =
+                    |it: &(u16, String)| (it.0 == 503) == must_fail && !it.1.contains(&starting);
                 let (status, text) = until("readiness", || http.get("/ready"), is_settled);
                 (status == 200, Some(text))
             }

@@ -82,10 +82,15 @@ impl Objects {
         if let Some(lost) = self.lost.borrow().get(&key) {
             return Ok((lost.clone(), false));
         }
-        let object = self
-            .downloader
-            .read::<TierError>(&*self.tier.store, of, segment, |_, _| Ok(()))
-            .await?;
+        let read =
+            || self.downloader.read::<TierError>(&*self.tier.store, of, segment, |_, _| Ok(()));
+        let mut object = read().await?;
+        // A store that is misrouted for a moment reports sound objects as missing. A loss is therefore
+        // remembered only if it is found again after the store has shown the manifest.
+        if !object.lost.is_empty() {
+            self.tier.store.get_range(&manifest_key(of.0), 0..1).await?;
+            object = read().await?;
+        }
         self.lost.borrow_mut().insert(key, object.lost.clone());
         Ok((object.lost, !object.is_intact || segment.is_damaged))
     }

@@ -68,17 +68,20 @@ impl<'a> Survey<'a> {
         let (mut losses, partitions) = (self.journals(), self.client.control.used_partitions());
         if self.bucket == Err(Unread::Silent) {
             // Each partition would wait for the store again.
-            losses.extend(partitions.into_iter().map(|id| unverified(id, &Unread::Silent)));
+            losses.extend(partitions.into_iter().map(|(id, _)| unverified(id, &Unread::Silent)));
             return Ok(losses);
         }
         let query = if reads_all { LossQuery::All } else { LossQuery::Known };
         let (mut waiting, mut sent) = (partitions.into_iter(), VecDeque::new());
         while losses.len() < LOSSES_MAX {
             let next = waiting.by_ref().take(AT_ONCE - sent.len());
-            sent.extend(next.map(|id| (id, self.send(|| self.shards.losses(id, query.clone())))));
-            let Some((id, call)) = sent.pop_front() else { break };
+            sent.extend(next.map(|it| (it, self.send(|| self.shards.losses(it.0, query.clone())))));
+            let Some(((id, incarnation), call)) = sent.pop_front() else { break };
             let response = self.wait(call, || self.shards.losses(id, query.clone()));
-            losses.extend(self.partition(id, response)?);
+            let found = self.partition(id, response);
+            if !self.client.control.is_deleted(id, incarnation) {
+                losses.extend(found?);
+            }
         }
         Ok(losses)
     }

@@ -1,13 +1,17 @@
 //! Counts or downloads the part of a snapshot that is only in the bucket. Blocks, and never writes there.
 
 use std::fs::{self, File};
+use std::io;
+use std::iter::once;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Duration;
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest, RemoteSegment, manifest_key};
-use corelog_format::{FileKind, IndexEntry, index_file_name, segment_file_name};
+use corelog_format::{
+    BATCH_HEADER_LEN, BatchHeader, FileKind, IndexEntry, index_file_name, segment_file_name,
+};
 use corelog_io::IoOp;
 use corelog_io::store::{ObjectStore, WHOLE_OBJECT_BYTES_MAX, found};
 use corelog_storage::Snapshot;
@@ -29,10 +33,48 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 pub(super) fn omitted(snapshot: &Snapshot) -> (u64, u64) {
     let unlisted = unlisted(snapshot);
     let missing = published(snapshot, snapshot.remote())
-        .filter(|segment| local_files(snapshot, segment).is_empty());
-    missing.fold((unlisted.end.saturating_sub(unlisted.start), 0), |(messages, bytes), segment| {
-        (messages + segment.end - segment.base, bytes + segment.bytes)
-    })
+        .filter_map(|segment| Some((segment, absent_end(snapshot, segment)?)));
+    missing.fold(
+        (unlisted.end.saturating_sub(unlisted.start), 0),
+        |(messages, bytes), (it, end)| {
+            (messages + end - it.base, bytes + if end == it.end { it.bytes } else { 0 })
+        },
+    )
+}
+
+/// The end of the first part of `segment`, if no local file holds that part. A replica's files need not
+/// begin and end with its objects.
+fn absent_end(snapshot: &Snapshot, segment: &RemoteSegment) -> Option<u64> {
+    let end = local_files(snapshot, segment).first().copied().unwrap_or(segment.end);
+    (segment.base < end && snapshot.lacks_all(&(segment.base..end))).then_some(end)
+}
+
+/// Truncates the downloaded log at `path` before the batch at offset `end`. If damage hides that
+/// position, the rest counts as lost.
+fn truncate_log(
+    path: &Path,
+    object: &mut Downloaded,
+    Range { start, end }: Range<u64>,
+) -> io::Result<()> {
+    let file = File::options().read(true).write(true).open(path)?;
+    object.index.retain(|entry| entry.base_offset < end);
+    let (mut next, mut position) =
+        object.index.last().map_or((start, 0), |it| (it.base_offset, it.position));
+    let mut header = [0; BATCH_HEADER_LEN];
+    while next < end && position + BATCH_HEADER_LEN as u64 <= object.bytes {
+        file.read_exact_at(&mut header, position)?;
+        let Some(batch) = BatchHeader::parse(&header).ok().filter(|it| it.base_offset == next)
+        else {
+            break;
+        };
+        next += u64::from(batch.message_count);
+        position += batch.batch_length;
+    }
+    let lost = object.lost.iter().map(|it| it.start..it.end.min(end)).chain(once(next..end));
+    object.lost = lost.filter(|it| !it.is_empty()).collect();
+    object.bytes = object.bytes.min(position);
+    file.set_len(object.bytes)?;
+    file.sync_all()
 }
 
 /// The segments of `known` that are sealed in `snapshot`.
@@ -90,7 +132,7 @@ impl Download<'_> {
         {
             return Err(self.unusable(&manifest_key(self.entry.incarnation), hole));
         }
-        for segment in segments() {
+        for segment in &segments().copied().collect::<Vec<_>>() {
             let local = local_files(snapshot, segment);
             let path = from.join(segment_file_name(segment.base));
             // A file that has grown may hold batches that the object lacks.
@@ -98,11 +140,16 @@ impl Download<'_> {
                 && self.store.is_some()
                 && !fs::metadata(&path).is_ok_and(|file| file.len() > segment.bytes)
                 && copier.checksum(&path).ok() != Some(segment.checksum);
-            if !local.is_empty() && !is_replaced {
+            let Some(end) = absent_end(snapshot, segment).or(is_replaced.then_some(segment.end))
+            else {
                 continue;
-            }
+            };
             let copy = self.to.join(segment_file_name(segment.base));
-            let object = self.log(segment, &copy)?;
+            let mut object = self.log(segment, &copy)?;
+            if end < segment.end {
+                truncate_log(&copy, &mut object, segment.base..end)
+                    .map_err(failed(IoOp::Write, &copy))?;
+            }
             let beyond = |lost: &[Range<u64>], other: &[Range<u64>]| {
                 first_uncovered(lost, other.iter().cloned().chain(snapshot.given_up()))
             };
@@ -114,6 +161,7 @@ impl Download<'_> {
             {
                 if beyond(&lost, &object.lost).is_none() {
                     fs::remove_file(&copy).map_err(failed(IoOp::Remove, &copy))?;
+                    snapshot.set_verified(&(segment.base..segment.end), lost);
                     continue;
                 }
                 lost_here = lost;
@@ -126,6 +174,7 @@ impl Download<'_> {
             let index: Vec<u8> = object.index.iter().flat_map(IndexEntry::encode).collect();
             write(&self.to.join(index_file_name(segment.base)), &index)?;
             bytes += object.bytes;
+            snapshot.set_verified(&(segment.base..end), object.lost);
             unordered_end = if segment.time_goes_back { segment.end } else { unordered_end };
         }
         snapshot.make_self_contained(unordered_end);

@@ -54,12 +54,19 @@ impl Events {
                     "this file cannot replace its segment's lost or damaged object, so it is kept but not served; \
                      put back a complete copy of the same segment and restart, or read it with corelog-dump");
             }
-            Notice::ScrubFailed(error) => {
-                tell_of!(self, shard, id, "scrub_failed", "corelog::scrub", WARN, { error = %error, },
-                    "the scrubber cannot check a file or an object");
-            }
+            Notice::ScrubFailed(error) => self.scrub_failed(shard, id, &error),
             _ => {}
         }
+    }
+
+    pub(crate) fn scrub_failed(
+        &self,
+        shard: usize,
+        id: PartitionId,
+        error: &dyn std::fmt::Display,
+    ) {
+        tell_of!(self, shard, id, "scrub_failed", "corelog::scrub", WARN, { error = %error, },
+            "the scrubber cannot check a file or an object");
     }
 
     pub(crate) fn scrub_started(&self, resumed: bool) {

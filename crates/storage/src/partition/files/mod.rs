@@ -1,6 +1,7 @@
 //! The stored part of an open log, which the partition shares with tiering and repair.
 
 mod audit;
+mod coverage;
 mod forks;
 
 use std::cell::{Cell, RefCell};
@@ -17,6 +18,7 @@ use crate::condition::Operation;
 use crate::dir::PartitionDir;
 use crate::read::{Gaps, LogView};
 use crate::tier::fetch::Object;
+use crate::tier::permit::{Denial, Evidence, Permit, Reason};
 use crate::tier::remote::Suspicion;
 
 /// A [`LogView`], with access to the directory and its records. Nothing here can append.
@@ -27,6 +29,8 @@ pub(super) struct LogFiles<P: Platform> {
     pub(super) marks: Marks,
     pub(super) gaps: Gaps,
     pub(super) forks: RefCell<Vec<Fork>>,
+    /// The consumer offsets are lost, and have yet to be restored from the bucket.
+    pub(super) awaits_offsets: Cell<bool>,
     /// Alive while a snapshot needs the files to stay.
     pub(super) pin: RefCell<std::sync::Weak<()>>,
     /// The number of files and objects that were replaced. A read starts again if it changes.
@@ -121,8 +125,22 @@ impl<P: Platform> LogFiles<P> {
         dropped
     }
 
+    /// Requests the permission to delete for `reason`.
+    pub(super) fn permit(&self, reason: Reason) -> Result<Permit, Denial> {
+        let ownership = self.shared.ownership();
+        let evidence = Evidence {
+            conditions: self.status.conditions(),
+            awaits_offsets: self.awaits_offsets.get(),
+            is_disk_full: self
+                .shared
+                .tier()
+                .is_some_and(|it| ownership.pressure.evicts(it.now_us())),
+        };
+        Permit::issue(reason, &ownership, &evidence)
+    }
+
     /// Removes the files of `segments`, durably.
-    pub(super) async fn unlink(&self, segments: &[u64]) -> Result<(), IoError> {
+    pub(super) async fn unlink(&self, segments: &[u64], _: &Permit) -> Result<(), IoError> {
         let removed = self.dir.remove_segments(segments).await;
         self.dir.sync().await.and(removed)
     }

@@ -21,12 +21,14 @@ use corelog_io::task::join_all;
 use corelog_io::{IoError, IoOp, Open, Platform};
 
 use super::state::BucketEnd;
+use super::verify::Rechecks;
 use super::{Tiering, refill};
 use crate::notice::Notice;
 use crate::partition::SealedSegment;
 use crate::partition::files::LogFiles;
 use crate::partition::repair::Repairer;
 use crate::resources::scheduler::IoClass;
+use crate::tier::permit::Reason;
 use crate::tier::remote::{Remote, Suspicion};
 use crate::tier::upload::Local;
 use crate::tier::{Tier, TierError, is_over};
@@ -50,6 +52,7 @@ pub(super) struct Publisher {
     pub(super) gaps: Option<Vec<Range<u64>>>,
     pub(super) garbage: Garbage,
     pub(super) refills: refill::Backoff,
+    pub(super) rechecks: Rechecks,
 }
 
 /// The manifest in the bucket.
@@ -91,12 +94,14 @@ impl<P: Platform> Tiering<P> {
             || !remote.returned.borrow().is_empty()
             || remote.suspects.borrow().values().any(|known| *known != Suspicion::Lost)
             || self.evictable(u64::MAX).is_some_and(|due| due > state.cleared_end)
+            || !publisher.rechecks.due(self).is_empty()
             || !publisher.refills.due(self).is_empty()
             || publisher.gaps != Some(log.gaps.repaired())
             || match publisher.garbage.keys.is_empty() {
                 true => !publisher.is_swept,
                 false => {
                     is_over(tier.config.delete_after, publisher.garbage.since_us, tier.now_us())
+                        && log.permit(Reason::Garbage).is_ok()
                 }
             }
     }
@@ -332,7 +337,10 @@ impl<P: Platform> Round<'_, P> {
             is_ours: true,
             inherited: is_provisional.then(|| manifest.segments.clone()),
         });
-        self.tiering.update(|state| state.copies.made += u64::from(has_dropped));
+        let has_first_offsets =
+            !manifest.offsets.is_empty() && stored.offsets_checksum == checksum_of(&[]);
+        self.tiering
+            .update(|state| state.copies.made += u64::from(has_dropped || has_first_offsets));
         self.adopt(manifest.segments, manifest.last_timestamp);
         Ok(())
     }

@@ -1,9 +1,13 @@
 //! Verifies objects before their local files are evicted, and replaces damaged ones from the disk.
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use corelog_format::FileKind;
 use corelog_format::tier::RemoteSegment;
 use corelog_io::Platform;
 
+use super::Tiering;
 use super::round::{ROUND_BYTES, ROUND_SEGMENTS, Round};
 use crate::canary::{self, Canary};
 use crate::notice::Notice;
@@ -12,9 +16,38 @@ use crate::partition::repair::Source;
 use crate::repair_source::SourceError;
 use crate::segment::audit::Audit;
 use crate::segment::set::Facts;
-use crate::tier::TierError;
 use crate::tier::remote::Suspicion;
+use crate::tier::salvage::Listing;
 use crate::tier::schedule::Job;
+use crate::tier::{TierError, is_over};
+
+/// How often a partition checks whether its lost objects have come back.
+const RECHECK_EVERY: Duration = Duration::from_secs(10);
+
+/// The state of the search for lost objects that have come back.
+#[derive(Default)]
+pub(super) struct Rechecks {
+    checked_us: u64,
+    /// The lost objects that exist and are corrupt, by first offset. Only a scrub or a listing of
+    /// losses downloads them again.
+    corrupt: BTreeSet<u64>,
+}
+
+impl Rechecks {
+    /// The segments whose objects should be looked for now.
+    pub(super) fn due<P: Platform>(&self, tiering: &Tiering<P>) -> Vec<RemoteSegment> {
+        if !is_over(RECHECK_EVERY, self.checked_us, tiering.tier.now_us()) {
+            return Vec::new();
+        }
+        let suspects = tiering.remote.suspects.borrow();
+        let lost = suspects.iter().filter(|it| *it.1 == Suspicion::Lost).map(|it| *it.0);
+        lost.filter(|base| {
+            !self.corrupt.contains(base) && !tiering.repairer.is_object_accepted(*base)
+        })
+        .filter_map(|base| tiering.log.listed(base))
+        .collect()
+    }
+}
 
 impl<P: Platform> Round<'_, P> {
     /// Verifies the objects of the segments that are due for eviction, and lets their files go. Those from
@@ -54,7 +87,33 @@ impl<P: Platform> Round<'_, P> {
             self.may_write()?;
             result = result.and(self.verify(segment).await);
         }
-        result
+        result.and(self.recheck_lost().await)
+    }
+
+    /// Ends the alert for lost objects that are intact again.
+    async fn recheck_lost(&mut self) -> Result<(), TierError> {
+        let (log, tier, suspects) = (self.log, self.tier, &self.remote.suspects);
+        let rechecks = &mut self.state.rechecks;
+        rechecks.corrupt.retain(|base| suspects.borrow().contains_key(base));
+        let due = rechecks.due(self.tiering);
+        if due.is_empty() {
+            return Ok(());
+        }
+        let listing = Listing::take(&*tier.store, log.place.incarnation).await?;
+        for segment in due.into_iter().filter(|it| listing.has_log(it)).take(ROUND_SEGMENTS) {
+            let object = log.object(segment);
+            // A listing may show an object that reads do not find yet.
+            if segment.bytes > 0 && !tier.has_last_byte(object).await? {
+                continue;
+            }
+            if tier.is_intact(object, &log.unpaced()).await? {
+                suspects.borrow_mut().remove(&segment.base);
+            } else {
+                rechecks.corrupt.insert(segment.base);
+            }
+        }
+        rechecks.checked_us = tier.now_us();
+        Ok(())
     }
 
     /// True if a local file may hold batches of `segment`.

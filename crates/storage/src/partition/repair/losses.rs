@@ -107,6 +107,10 @@ impl<P: Platform> Repairer<P> {
         self.find_losses(&mut search, end).await;
         let Search { mut wanted, mut losses, damaged, .. } = search;
         self.check_manifest(&mut losses).await;
+        losses.retain_mut(|loss| {
+            loss.offsets = self.log.undeleted(loss.offsets.clone());
+            !loss.offsets.is_empty()
+        });
         for loss in losses.iter().filter(|loss| loss.is_uncertain) {
             wanted.retain(|it| it.end <= loss.offsets.start || loss.offsets.end <= it.start);
         }
@@ -137,7 +141,7 @@ impl<P: Platform> Repairer<P> {
         let published = self.log.bucket().map_or(0, |(_, remote)| remote.known.borrow().end());
         let (mut unchecked_end, mut next) = (published.max(self.log.local_start()), 0);
         while search.losses.len() < LOSSES_MAX {
-            let rest = next.max(self.log.end.extent().start)..end;
+            let rest = self.log.undeleted(next..end);
             let Some(at) = clip(&search.wanted, rest).map(|it| it.start).min() else { break };
             let bucket_end = std::mem::take(&mut unchecked_end);
             let mut result = if at < bucket_end { self.check_bucket().await } else { Ok(()) };
@@ -151,6 +155,11 @@ impl<P: Platform> Repairer<P> {
                 // After a failure of the store, its other objects are not waited for.
                 next =
                     if result.is_ok() { self.evicted_at(at).0.end } else { self.log.local_start() };
+            }
+            if result.is_err() && self.log.undeleted(at..end).start > at {
+                // The deletion may have caused the error, so the search resumes at the new start.
+                (unchecked_end, next) = (bucket_end, at);
+                continue;
             }
             if let Err(cause) = result.map_err(|error| format!("not verified: {error}")) {
                 let loss = LostRange { cause, is_uncertain: true, ..LostRange::default() };
@@ -247,10 +256,13 @@ impl<P: Platform> Repairer<P> {
             waited += PAUSE;
         }
         let ((offsets, listed), earlier) = (self.evicted_at(at), search.losses.len());
+        if self.log.undeleted(offsets.clone()).is_empty() {
+            return Ok(());
+        }
         let Some(segment) = listed else {
             let cause = "evicted, and not listed in the bucket";
             self.try_copies(offsets, cause, Some(at), search).await;
-            return Ok(());
+            return self.mark_returned(at, &mut search.losses[earlier..]).await;
         };
         let audit = self.log.audit_object(segment).await?;
         audit.newer.map_or(Ok(()), |why| Err(TierError::unavailable(why.to_string())))?;
@@ -258,20 +270,32 @@ impl<P: Platform> Repairer<P> {
             let cause = "evicted, and corrupt or missing in the bucket";
             self.try_copies(lost, cause, Some(segment.base), search).await;
         }
-        if remote.returned.borrow().contains(&segment.base) {
-            let file = self.log.audit_sealed(segment.base..segment.end).await?;
-            for loss in &mut search.losses[earlier..] {
-                loss.is_returned = !audit.covers(&file, loss.offsets.clone());
-                loss.is_uncertain |= loss.is_returned;
-            }
-        }
+        self.mark_returned(at, &mut search.losses[earlier..]).await?;
         self.withdraw_gaps(&audit).await?;
+        // An unchecked suspicion may concern the index, which a round repairs.
+        let is_reported = remote.suspects.borrow().get(&segment.base) > Some(&Suspicion::Unchecked);
+        if is_reported && audit.lost(segment.base..segment.end).next().is_none() {
+            remote.suspects.borrow_mut().remove(&segment.base);
+        }
         if !self.judge_object(&segment, &audit) && search.losses.len() > earlier {
             search.damaged.push((audit, offsets, listed));
             let known = remote.suspects.borrow_mut().insert(segment.base, Suspicion::Lost);
             let notice = Notice::ObjectDamaged { segment: segment.base, is_evicted: true };
             if known != Some(Suspicion::Lost) {
                 self.log.shared.tell(&notice);
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the `losses` in the evicted range at offset `at` of which a returned file holds a batch.
+    async fn mark_returned(&self, at: u64, losses: &mut [LostRange]) -> Searched {
+        let remote = self.bucket()?.1;
+        for base in remote.returned_for(at) {
+            let file = self.log.audit_sealed(base..remote.range_at(base).end.max(base)).await?;
+            for loss in &mut *losses {
+                loss.is_returned |= !Audit::default().covers(&file, loss.offsets.clone());
+                loss.is_uncertain |= loss.is_returned;
             }
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! Tiered storage on the simulated disk and store.
 
+mod completeness;
 mod conditions;
 mod crashes;
 mod damage;
@@ -12,6 +13,7 @@ mod rejoin;
 mod repair;
 mod replica;
 mod retention;
+mod start;
 mod unlisted;
 
 use std::cell::Cell;

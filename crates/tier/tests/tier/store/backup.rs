@@ -110,3 +110,32 @@ fn without_a_sound_object_the_backup_stays_incomplete() {
     block_on(place.store.put(key, sound)).unwrap();
     client.backup_self_contained(place.path("whole"), Some(&tier)).wait().unwrap();
 }
+
+#[test]
+fn files_and_objects_with_different_boundaries_yield_each_batch_once() {
+    let place = Place::new();
+    let (engine, client) =
+        with_client(place.builder("data").tier(place.tier().local_bytes(1 << 30)));
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..10, 1);
+    let listed = || {
+        let bytes = fs::read(place.path(PARTITION).join("tier-manifest")).ok()?;
+        let incarnation = *place.incarnations().first()?;
+        Some(corelog::format::tier::RemoteManifest::decode(&bytes, incarnation).ok()?.end())
+    };
+    until("two published segments", listed, |end| *end == Some(8));
+    engine.close_blocking().unwrap();
+    let file = |dir, base| {
+        place.path(&PARTITION.replace("data", dir)).join(corelog::format::segment_file_name(base))
+    };
+    let sealed = |dir| [0, 2, 4].map(|base| fs::read(file(dir, base)).unwrap_or_default()).concat();
+    // One file holds the second half of the first object, and all of the second.
+    let log = sealed("data");
+    fs::write(file("data", 2), &log[log.len() / 4..]).unwrap();
+    [0, 4].into_iter().for_each(|base| fs::remove_file(file("data", base)).unwrap());
+    let (_engine, client) = with_client(place.builder("data"));
+    client.backup_self_contained(place.path("whole"), Some(&place.tier())).wait().unwrap();
+    assert!(sealed("whole") == log);
+    let (_copy, copy) = with_client(place.builder("whole"));
+    check(&copy, P, 0..10, 1);
+}

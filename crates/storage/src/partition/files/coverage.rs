@@ -1,0 +1,63 @@
+//! Compares what a log should hold with what its files and objects cover.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use corelog_io::{IoError, IoOp, Platform};
+
+use super::LogFiles;
+use crate::condition::Operation;
+use crate::resources::scheduler::IoClass;
+use crate::segment::audit::Audit;
+
+impl<P: Platform> LogFiles<P> {
+    /// The part of `offsets` that no recorded decision has deleted. Deletions run concurrently with
+    /// checks, so a check must apply this to its findings after its last read.
+    pub(crate) fn undeleted(&self, offsets: Range<u64>) -> Range<u64> {
+        offsets.start.max(self.end.extent().start).max(self.visible_start.get())..offsets.end
+    }
+
+    /// The evicted offsets that are known to have no object.
+    pub(crate) fn evicted_holes(&self) -> Vec<Range<u64>> {
+        let Some(remote) = &self.remote else { return Vec::new() };
+        let (known, local_start) = (remote.known.borrow(), self.local_start());
+        let starts = [known.start].into_iter().chain(known.segments.iter().map(|it| it.end));
+        let last = remote.is_known().then_some(local_start);
+        let ends = known.segments.iter().map(|it| it.base.min(local_start)).chain(last);
+        starts.zip(ends).map(|(start, end)| start..end).filter(|it| !it.is_empty()).collect()
+    }
+
+    /// The offsets of the evicted objects that are known to be damaged, unless a loss in them was
+    /// accepted. `damaged` has the first offsets of the reported segments.
+    pub(crate) fn evicted_damage(&self, damaged: &BTreeSet<u64>) -> Vec<Range<u64>> {
+        let Some(remote) = &self.remote else { return Vec::new() };
+        let (known, local_start) = (remote.known.borrow(), self.local_start());
+        let evicted = known.segments.iter().take_while(|it| it.base < local_start);
+        let unsound = evicted.filter(|it| it.is_damaged || damaged.contains(&it.base));
+        unsound
+            .map(|it| it.base..it.end.min(local_start))
+            .filter(|it| !self.gaps.touches(it))
+            .collect()
+    }
+
+    /// True if a sealed file was measured, reaches the next segment, and has not shrunk since.
+    pub(crate) async fn is_full_length(&self, segment: u64) -> bool {
+        let Some(facts) = self.segments.borrow().facts(segment) else { return false };
+        matches!(self.open_log(segment).await, Ok(Some((_, len))) if len >= facts.bytes)
+    }
+
+    /// The parts of `offsets` that have no sound batch in the first `bytes` of their file.
+    pub(crate) async fn lost_in_file(
+        &self,
+        offsets: Range<u64>,
+        bytes: u64,
+    ) -> Result<Vec<Range<u64>>, IoError> {
+        // Unlike a scrub, a backup continues while the partition is stopping.
+        let refused = |why| IoError::other(IoOp::Read, &self.place.dir, why);
+        let pace = async |_| self.status.check(Operation::Backup).map_err(refused);
+        let audit = async || self.audit(IoClass::Repair, (offsets.clone(), bytes), &pace).await;
+        let audit = Audit::confirmed(offsets.clone(), audit).await?;
+        let audit = audit.ok_or_else(|| self.unstable(offsets.start))?;
+        Ok(audit.lost(offsets).collect())
+    }
+}
