@@ -42,6 +42,13 @@ pub trait ObjectStore: Debug + 'static {
 
     /// The keys that begin with `directory` and a slash, and their lengths, in no order.
     fn list(&self, directory: &str) -> Request<Vec<(String, u64)>>;
+
+    /// Removes what interrupted writes have left outside any object. The caller has claimed the store with
+    /// `generation`, so no earlier owner's upload can be published any more. By default it does nothing.
+    fn remove_unfinished(&self, generation: u64) -> Request<()> {
+        let _ = generation;
+        Box::pin(std::future::ready(Ok(())))
+    }
 }
 
 /// An object that is written in parts. Dropping it before [`Upload::finish`] aborts it.

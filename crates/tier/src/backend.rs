@@ -143,7 +143,12 @@ impl Backend {
     }
 
     pub(crate) async fn put(&self, key: &str, bytes: Bytes) -> Result<(), Error> {
-        self.in_directory(key, |root, _| directory::check_mounted(root)).await?;
+        let is_record = directory::is_record(key);
+        let lock = move |root: &FilePath, object: &FilePath| {
+            directory::check_mounted(root)?;
+            is_record.then(|| directory::lock(object)).transpose()
+        };
+        let _lock = self.in_directory(key, lock).await?;
         self.objects.put(&self.path(key), bytes.into()).await.map(drop)
     }
 
@@ -183,16 +188,20 @@ impl Backend {
             });
         }
         let version = self.version(&bytes, None)?;
-        self.put(key, bytes).await.map(|()| version)
+        self.in_directory(key, |root, _| directory::check_mounted(root)).await?;
+        self.objects.put(&self.path(key), bytes.into()).await.map(|_| version)
     }
 
     pub(crate) async fn upload(&self, key: &str) -> Result<Box<dyn MultipartUpload>, Error> {
-        let opened = self.opened;
-        let prepare = move |root: &FilePath, object: &FilePath| {
-            directory::check_mounted(root).map(|()| directory::remove_unfinished(object, opened))
-        };
-        self.in_directory(key, prepare).await?;
+        self.in_directory(key, |root, _| directory::check_mounted(root)).await?;
         self.objects.put_multipart(&self.path(key)).await
+    }
+
+    pub(crate) async fn remove_unfinished(&self, generation: u64) -> Result<(), Error> {
+        let opened = self.opened;
+        self.in_directory("", move |root, _| directory::remove_unfinished(root, generation, opened))
+            .await
+            .map(drop)
     }
 
     pub(crate) async fn delete(&self, key: &str) -> Result<(), Error> {
@@ -203,6 +212,9 @@ impl Backend {
     }
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<(String, u64)>, Error> {
+        if let Some(objects) = self.in_directory(directory, directory::list).await? {
+            return Ok(objects);
+        }
         let skipped = self.prefix.as_ref().len();
         let relative = |path: &Path| {
             path.as_ref().get(skipped..).unwrap_or_default().trim_start_matches('/').to_owned()

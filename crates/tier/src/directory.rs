@@ -6,7 +6,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use corelog_format::tier::generation_of_key;
+use corelog_format::parse_gap_file_name;
+use corelog_format::tier::{
+    CATALOG_KEY, garbage_key, generation_of_key, is_kept_manifest_key, manifest_key,
+    parse_restore_key,
+};
 
 /// Creates the store's directory durably. It is private, because the catalog may hold password hashes.
 pub(crate) fn create(root: &Path) -> io::Result<()> {
@@ -30,7 +34,8 @@ pub(crate) fn check_mounted(root: &Path) -> io::Result<()> {
     }
 }
 
-/// Excludes other conditional writes of `object`, also by other processes, until the file is dropped.
+/// Excludes conditional writes and writes of records beside `object`, also by other processes, until the
+/// file is dropped.
 pub(crate) fn lock(object: &Path) -> io::Result<File> {
     let dir = object.parent().ok_or(io::ErrorKind::InvalidInput)?;
     match fs::create_dir(dir) {
@@ -45,24 +50,103 @@ pub(crate) fn lock(object: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// `LocalFileSystem` lists no name that ends in `#` and digits, as its own temporary files do.
+/// It is named like a temporary file, so it is not listed.
 const LOCK_FILE: &str = "lock#0";
 
-/// Removes the unfinished uploads beside `object` that were last written before `since`: a killed
-/// process has left them. Those of a later generation belong to an owner that has replaced this one.
-pub(crate) fn remove_unfinished(object: &Path, since: SystemTime) {
-    let generation = |name: &str| generation_of_key(&format!("/{name}"));
-    let own = object.file_name().and_then(|name| generation(name.to_str()?));
-    let is_abandoned = |(name, number): (&str, &str)| {
-        number.parse::<u64>().is_ok() && generation(name).is_some_and(|of| Some(of) <= own)
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// True for the keys that Corelog writes besides logs and indexes. They are written only under [`lock`].
+pub(crate) fn is_record(key: &str) -> bool {
+    let Some((directory, name)) = key.split_once('/') else {
+        let is_numbered = |prefix: &str| key.strip_prefix(prefix).is_some_and(is_number);
+        return key == CATALOG_KEY || is_numbered("catalog-kept-") || is_numbered("probe-");
     };
-    let entries = object.parent().and_then(|dir| fs::read_dir(dir).ok());
-    for entry in entries.into_iter().flatten().flatten() {
-        let name = entry.file_name();
-        if name.to_str().and_then(|name| name.split_once('#')).is_some_and(is_abandoned)
-            && entry.metadata().and_then(|file| file.modified()).is_ok_and(|at| at < since)
-        {
-            let _ = fs::remove_file(entry.path());
+    directory.parse().is_ok_and(|incarnation| {
+        key == manifest_key(incarnation)
+            || key == garbage_key(incarnation)
+            || is_kept_manifest_key(key)
+            || parse_restore_key(key).is_some()
+            || parse_gap_file_name(name).is_some()
+    })
+}
+
+/// The key that a temporary file was to get. `LocalFileSystem` appends `#` and a number to it.
+fn target_of_temporary(key: &str) -> Option<&str> {
+    key.split_once('#').filter(|(_, number)| is_number(number)).map(|(target, _)| target)
+}
+
+fn error_at(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Calls `visit` with the key and path of each entry of `dir`. It enters only the directories of partitions,
+/// which have numbers for names. Others, such as `lost+found`, may be unreadable or huge.
+fn walk(
+    root: &Path,
+    dir: &Path,
+    visit: &mut impl FnMut(&str, &Path) -> io::Result<()>,
+) -> io::Result<()> {
+    let entries = match fs::read_dir(dir) {
+        // A dangling link may lead to a volume that is not mounted.
+        Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.is_symlink() => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory && dir.is_file() => {
+            return Ok(());
         }
+        entries => entries.map_err(|error| error_at(dir, &error))?,
+    };
+    for entry in entries {
+        let path = entry.map_err(|error| error_at(dir, &error))?.path();
+        let Some(key) = path.strip_prefix(root).ok().and_then(Path::to_str) else { continue };
+        if is_number(key) {
+            walk(root, &path, visit)?;
+        }
+        visit(key, &path).map_err(|error| error_at(&path, &error))?;
     }
+    Ok(())
+}
+
+/// The keys and lengths of the objects in `dir`. An entry that cannot be examined is an error only if
+/// it has one of Corelog's names.
+pub(crate) fn list(root: &Path, dir: &Path) -> io::Result<Vec<(String, u64)>> {
+    let mut objects = Vec::new();
+    walk(root, dir, &mut |key, path| {
+        let is_ours = || is_record(key) || generation_of_key(key).is_some();
+        match fs::metadata(path) {
+            Ok(file) if file.is_file() && target_of_temporary(key).is_none() => {
+                objects.push((key.to_owned(), file.len()));
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound && is_ours() => {
+                return Err(error);
+            }
+            _ => {}
+        }
+        Ok(())
+    })?;
+    Ok(objects)
+}
+
+/// Removes the temporary files of killed writes, for the owner of `generation`, which opened the store at
+/// `opened`. A file that cannot be removed is left for the next start.
+pub(crate) fn remove_unfinished(
+    root: &Path,
+    generation: u64,
+    opened: SystemTime,
+) -> io::Result<()> {
+    walk(root, root, &mut |key, path| {
+        let Some(target) = target_of_temporary(key) else { return Ok(()) };
+        // This owner may be rewriting the index of an earlier generation.
+        let is_old =
+            || fs::metadata(path).and_then(|file| file.modified()).is_ok_and(|at| at < opened);
+        if generation_of_key(target).is_some_and(|of| of < generation) && is_old() {
+            let _ = fs::remove_file(path);
+        } else if is_record(target)
+            && let Ok(_lock) = lock(path)
+        {
+            // A live writer holds the lock until it has renamed its file.
+            let _ = fs::remove_file(path);
+        }
+        Ok(())
+    })
 }

@@ -250,6 +250,12 @@ impl ObjectStore for Store {
             backend.list(&key).await
         })
     }
+
+    fn remove_unfinished(&self, generation: u64) -> Request<()> {
+        self.request("clean", "", Load::Other(UNKNOWN_BYTES), async move |backend, _| {
+            backend.remove_unfinished(generation).await
+        })
+    }
 }
 
 impl fmt::Debug for Store {

@@ -327,7 +327,9 @@ impl Found {
             // One that cannot be read does not hide the others.
             // Only deeper levels count, so links cannot form a cycle.
             let mut deeper = LEVELS.iter().skip_while(|level| !dir.ends_with(level)).skip(1);
-            let looked = match deeper.find(|level| child.join(level).is_dir()) {
+            // A level that cannot be examined is not absent, so its listing reports the error.
+            let may_be_dir = |path: PathBuf| path.is_dir() || path.try_exists().is_err();
+            let looked = match deeper.find(|level| may_be_dir(child.join(level))) {
                 _ if is_partitions => self.partition(&child),
                 Some(level) => self.numbered(&child.join(level)),
                 None => Ok(()),
@@ -382,9 +384,10 @@ impl Partition {
     }
 }
 
-/// True for the record of a gap, a fork or damage, and for a repaired segment that is not yet in place.
+/// True for the record of a gap, a generation, a fork or damage, and for a repaired segment that is not yet in place.
 fn is_named_by_offset(name: &str) -> bool {
     parse_gap_file_name(name).is_some()
+        || corelog_format::parse_generation_file_name(name).is_some()
         || Fork::parse(name).is_some()
         || SegmentNote::parse(name).is_some()
 }

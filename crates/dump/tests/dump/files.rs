@@ -346,3 +346,14 @@ fn hostile_names_are_escaped() {
     assert!(ran.out.contains("a\\n\\u{1b}[2Jb.log"), "{ran:?}");
     assert_eq!(ran.out.lines().count(), 1);
 }
+
+#[test]
+fn a_stream_that_cannot_be_examined_is_an_error() {
+    let scratch = Scratch::new();
+    let stream = scratch.path().join("streams/1");
+    fs::create_dir_all(&stream).expect("created");
+    // Unlike permissions, a loop stops root too.
+    symlink("topics", stream.join("topics")).expect("linked");
+    let ran = dump([OsStr::new("verify"), scratch.path().as_os_str()]).expect(2);
+    assert!(ran.err.contains("streams/1/topics"), "{ran:?}");
+}

@@ -195,10 +195,20 @@ pub(crate) fn read_small(path: &Path, max: usize) -> Result<Vec<u8>, IoError> {
     }
 }
 
-/// The entries of `dir`; none if there is no such directory.
+/// What a file system may keep in its top directory, often readable only by root.
+const OF_FILE_SYSTEM: [&str; 6] =
+    ["lost+found", ".snapshot", ".snapshots", ".zfs", "aquota.user", "aquota.group"];
+
+/// The entries of `dir`, without the file system's own; none if there is no such directory.
 pub(crate) fn list(dir: &Path) -> Result<Vec<fs::DirEntry>, IoError> {
     use io::ErrorKind::{NotADirectory, NotFound};
-    match fs::read_dir(dir).and_then(Iterator::collect) {
+    let is_listed = |entry: &io::Result<fs::DirEntry>| {
+        !entry
+            .as_ref()
+            .map(fs::DirEntry::file_name)
+            .is_ok_and(|name| OF_FILE_SYSTEM.iter().any(|it| name == *it))
+    };
+    match fs::read_dir(dir).and_then(|entries| entries.filter(is_listed).collect()) {
         Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
         listed => listed.map_err(|source| IoError::new(IoOp::List, dir, source)),
     }

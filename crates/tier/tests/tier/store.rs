@@ -1,6 +1,7 @@
 //! The contract of `ObjectStore`, and credentials.
 
 mod backup;
+mod directory;
 mod mock;
 mod network;
 mod trust;
@@ -80,23 +81,6 @@ fn an_upload_is_visible_only_when_it_is_finished() {
         }
         assert!(store.get("1/whole.log").await.unwrap().0 == parts.concat());
     });
-}
-
-#[test]
-fn a_directory_loses_the_unfinished_uploads_of_an_earlier_process() {
-    let place = Place::new();
-    let left = place.path("own/1/0-1-1.log#1");
-    std::fs::create_dir_all(left.parent().unwrap()).unwrap();
-    // An operator's files, and the upload of an owner that has replaced this one.
-    let kept =
-        ["0-1-1.log#saved", "notes.log#1", "0-3-1.log#1"].map(|name| left.with_file_name(name));
-    for path in kept.iter().chain([&left]) {
-        std::fs::write(path, "part").unwrap();
-    }
-    let store = Store::open(place.path("own").to_str().unwrap()).unwrap();
-    block_on(store.put_if("first", "x".into(), None)).unwrap();
-    let _upload = block_on(store.upload("1/0-2-1.log")).unwrap();
-    assert!(!left.exists() && kept.iter().all(|path| path.exists()));
 }
 
 #[test]

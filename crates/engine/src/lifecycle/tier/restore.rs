@@ -149,7 +149,8 @@ fn fill(path: &Path, tier: &Tier, access: Access) -> Result<Restored, RestoreErr
     new_dir::clear(&dir, tier)?;
     let streams = dir.root().join("streams");
     if streams.exists() {
-        fs::remove_dir_all(&streams).map_err(failed(IoOp::Remove, &streams))?;
+        // It may be a mount point.
+        durable::remove_matching(&streams, |_| true)?;
     }
     restored.partitions = for_all(&catalog.partitions, async |entry| {
         let claimed = match access {
@@ -287,9 +288,7 @@ fn rebuild_catalog(tier: &Tier, found: &BTreeMap<u64, u64>) -> Result<RemoteCata
 fn refuse_used(dir: &DataDir) -> Result<(), RestoreError> {
     let is_used = match dir.root().join(MARKER).exists() {
         true => dir.journals().exists() || has_messages(&dir.root().join("streams"))?,
-        false => list(dir.root())?
-            .iter()
-            .any(|it| it.file_name() != "lost+found" && it.path() != dir.lock()),
+        false => list(dir.root())?.iter().any(|it| it.path() != dir.lock()),
     };
     if is_used && !new_dir::is_new(dir)? {
         Err(RestoreError::NotEmpty { path: dir.root().to_owned() })

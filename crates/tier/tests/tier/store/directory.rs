@@ -1,0 +1,163 @@
+//! Foreign, unreadable and temporary entries in a directory store.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use corelog::tier::{OnDivergence, hand_over, restore, take_over};
+use corelog_testkit::wait::until;
+use corelog_tier::{ObjectStore, Store, StoreErrorKind};
+use futures_lite::future::block_on;
+
+use crate::support::{P, Place, append, check, create, until_current, until_evicted};
+
+/// A place whose store is the directory `cold`, even if there is an S3 server.
+fn with_directory() -> (Place, PathBuf) {
+    let mut place = Place::new();
+    let root = place.path("cold");
+    place.store = Store::open(root.to_str().unwrap()).unwrap();
+    (place, root)
+}
+
+fn create_old_file(path: &Path) {
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    File::create(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+#[test]
+fn the_store_the_data_and_a_backup_can_each_be_at_the_top_of_a_file_system() {
+    let (place, root) = with_directory();
+    let tops = ["cold", "data", "data/streams", "backup", "new"].map(|name| place.path(name));
+    let private =
+        || tops.iter().flat_map(|top| ["lost+found", "aquota.user"].map(|it| top.join(it)));
+    for top in &tops {
+        ["lost+found/file", "aquota.user", ".snapshot/daily/file"]
+            .iter()
+            .for_each(|name| create_old_file(&top.join(name)));
+    }
+    private().for_each(|path| set_mode(&path, 0));
+    // These are obstacles for root too.
+    symlink(".", root.join("cycle")).unwrap();
+    symlink("loop", root.join("loop")).unwrap();
+    create_old_file(&root.join("two\nlines"));
+    block_on(place.store.list("")).unwrap();
+
+    let (engine, client) = place.open("data");
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..5, 1);
+    until_evicted(&client, 1);
+    until_current(&client);
+    client.backup(place.path("backup")).wait().unwrap();
+    engine.close_blocking().unwrap();
+    restore(place.path("new"), &place.tier()).unwrap();
+    take_over(place.path("backup"), &place.tier(), OnDivergence::Refuse).unwrap();
+    let (_engine, client) = place.open("backup");
+    check(&client, P, 0..5, 1);
+    private().for_each(|path| set_mode(&path, 0o700));
+}
+
+#[test]
+fn an_unreadable_partition_or_object_fails_a_listing() {
+    let (place, root) = with_directory();
+    let assert_fails = |name: &str| {
+        for directory in ["", "1"] {
+            let error = block_on(place.store.list(directory)).unwrap_err();
+            assert_eq!(error.kind, StoreErrorKind::Unavailable);
+            assert!(error.message.contains(&format!("cold/{name}")), "{error}");
+        }
+    };
+    for (name, target) in
+        [("1", "unmounted"), ("1", "1"), ("1/manifest", "manifest"), ("1/0-1-1.log", "0-1-1.log")]
+    {
+        let link = root.join(name);
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        symlink(target, &link).unwrap();
+        assert_fails(name);
+        fs::remove_file(link).unwrap();
+    }
+    create_old_file(&root.join("1/0-1-1.log"));
+    for mode in [0, 0o400] {
+        set_mode(&root.join("1"), mode);
+        // Permissions do not apply to root.
+        if !root.join("1/0-1-1.log").exists() {
+            assert_fails("1");
+        }
+    }
+    set_mode(&root.join("1"), 0o700);
+    assert_eq!(block_on(place.store.list("")).unwrap(), [("1/0-1-1.log".to_owned(), 0)]);
+}
+
+#[test]
+fn only_abandoned_temporary_files_of_corelog_are_removed() {
+    let (place, root) = with_directory();
+    let abandoned = [
+        "catalog#1",
+        "catalog-kept-1#1",
+        "probe-7#1",
+        "1/manifest#2",
+        "1/garbage#1",
+        "1/kept-1#1",
+        "1/restored-0-1#1",
+        "1/0-1-1.log#1",
+        "2/0-1-1.index#1",
+    ];
+    let recent = "1/9-1-1.index#1";
+    // Objects, an operator's files, and the uploads of this owner and of its successor.
+    let kept = [
+        "catalog",
+        "lock#0",
+        "1/0-1-1.log",
+        "notes#1",
+        "other/manifest#1",
+        "1/0-1-1.log#saved",
+        "1/notes.log#1",
+        "1/0-2-1.log#1",
+        "1/0-3-1.log#1",
+        recent,
+    ];
+    let all = || abandoned.into_iter().chain(kept);
+    all().for_each(|name| create_old_file(&root.join(name)));
+    let later = SystemTime::now() + Duration::from_secs(3600);
+    File::create(root.join(recent)).unwrap().set_modified(later).unwrap();
+    block_on(place.store.remove_unfinished(2)).unwrap();
+    assert_eq!(Vec::from_iter(all().filter(|name| root.join(name).exists())), kept);
+}
+
+#[test]
+fn a_cleanup_does_not_disturb_writes_in_flight() {
+    let (place, _) = with_directory();
+    let store = &place.store;
+    block_on(store.put_if("catalog", "x".into(), None)).unwrap();
+    let mut version = None;
+    for _ in 0..20 {
+        let bytes = corelog::Bytes::from(vec![0; 256 << 10]);
+        let plain = store.put("1/garbage", bytes.clone());
+        let conditional = store.put_if("2/manifest", bytes, version.as_ref());
+        (0..10).for_each(|_| block_on(store.remove_unfinished(2)).unwrap());
+        block_on(plain).unwrap();
+        version = Some(block_on(conditional).unwrap());
+    }
+}
+
+#[test]
+fn the_owners_start_removes_temporary_files_and_procedures_do_not() {
+    let (place, root) = with_directory();
+    let (engine, client) = crate::support::with_client(place.builder("data"));
+    create(&client, 1, 1 << 20);
+    append(&client, P, 0..1, 1);
+    engine.close_blocking().unwrap();
+    let files = ["catalog#1", "1/manifest#1", "1/0-1-1.log#1"].map(|name| root.join(name));
+    files.iter().for_each(|path| create_old_file(path));
+    let remaining = || files.iter().filter(|path| path.exists()).count();
+    hand_over(place.builder("data"), &place.tier(), Duration::from_secs(60), |_| {}).unwrap();
+    restore(place.path("new"), &place.tier()).unwrap();
+    take_over(place.path("data"), &place.tier(), OnDivergence::Refuse).unwrap();
+    assert_eq!(remaining(), files.len());
+    let _running = place.open("data");
+    until("the temporary files are removed", remaining, |count| *count == 0);
+}
