@@ -14,6 +14,8 @@ const READS_MAX: u64 = 16;
 pub(super) struct Activity {
     /// Bytes of segments that the store has accepted. Repeated attempts count once.
     pub(super) bytes: u64,
+    /// A request has had another result than an outage.
+    pub(super) has_responded: bool,
     pub(super) last_error: Option<StoreError>,
     /// The most bytes of one attempt, by incarnation and first offset.
     segments: HashMap<String, u64>,
@@ -46,11 +48,14 @@ impl Watched {
     fn watch<T: 'static>(&self, request: Request<T>) -> Request<T> {
         let watched = self.clone();
         Box::pin(async move {
-            request.await.inspect_err(|error| {
-                if error.kind == StoreErrorKind::Unavailable {
+            let result = request.await;
+            match &result {
+                Err(error) if error.kind == StoreErrorKind::Unavailable => {
                     watched.activity().last_error = Some(error.clone());
                 }
-            })
+                _ => watched.activity().has_responded = true,
+            }
+            result
         })
     }
 

@@ -43,6 +43,8 @@ pub struct Tier {
     config: TierConfig,
     cache_bytes: Option<usize>,
     retry_for: Duration,
+    /// A store that has never responded may have a wrong URL or wrong keys, so procedures report that sooner.
+    pub(crate) first_response_timeout: Duration,
 }
 
 impl Tier {
@@ -56,6 +58,7 @@ impl Tier {
             config: TierConfig::default(),
             cache_bytes: None,
             retry_for: Duration::from_secs(120),
+            first_response_timeout: Duration::from_secs(20),
         }
     }
 
@@ -100,6 +103,13 @@ impl Tier {
         self
     }
 
+    /// For tests: replaces the 20 s that a procedure waits for the store's first response.
+    #[doc(hidden)]
+    pub fn first_response_timeout(mut self, timeout: Duration) -> Self {
+        self.first_response_timeout = timeout;
+        self
+    }
+
     /// How long objects at least outlive retention, a purge or a deletion, for readers of them. The period
     /// continues across restarts. Default 60 s.
     pub fn delete_after(mut self, grace: Duration) -> Self {
@@ -133,12 +143,12 @@ impl Tier {
 
     /// The store, for the probe and the catalog. It tolerates a limit of one write per key per second.
     pub(crate) fn retrying_store(&self) -> Arc<dyn ObjectStore> {
-        Arc::new(Retrying::new(Arc::clone(&self.store), Retry::WritesOnce))
+        Arc::new(Retrying::new(self, Retry::WritesOnce))
     }
 
     /// The tier for one run of a procedure: see [`Tier::retry_for`].
     pub(crate) fn for_procedure(&self) -> Tier {
-        let store = Retrying::new(Arc::clone(&self.store), Retry::For(self.retry_for));
+        let store = Retrying::new(self, Retry::For(self.retry_for));
         Tier { store: Arc::new(store), ..self.clone() }
     }
 

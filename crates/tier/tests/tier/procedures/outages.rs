@@ -6,11 +6,11 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use corelog::error::BackupError;
-use corelog::tier::{CatalogConflict, OnDivergence, restore, take_over};
+use corelog::tier::{CatalogConflict, OnDivergence, hand_over, restore, take_over};
 use corelog_tier::{StoreError, StoreErrorKind};
 
 use super::gated::{gated, losing_responses};
-use super::{add_topic, backed_up, offline, online};
+use super::{TIMEOUT, add_topic, backed_up, offline, online};
 use crate::support::{P, check, status, until_current, until_status, with_client};
 
 #[test]
@@ -37,6 +37,29 @@ fn every_request_of_a_procedure_is_repeated() {
     restore(place.path("second"), &tier).unwrap();
     take_over(place.path("backup"), &tier, OnDivergence::Refuse).unwrap();
     online(&place, "backup", |client| check(client, P, 0..6, 1).clear());
+}
+
+#[test]
+fn every_procedure_gives_up_early_on_a_store_that_has_never_responded() {
+    let place = backed_up();
+    let refusal = StoreError::new(StoreErrorKind::Unavailable, "connection refused");
+    for (reply, cause) in [(Ok(TIMEOUT), "did not respond"), (Err(refusal), "connection refused")] {
+        let tier = gated(&place, move |_, _| reply.clone())
+            .first_response_timeout(Duration::from_millis(50));
+        let assert_cause = |error: String| assert!(error.contains(cause), "{error}");
+        assert_cause(restore(place.path("new"), &tier).unwrap_err().to_string());
+        assert_cause(
+            take_over(place.path("backup"), &tier, OnDivergence::Refuse).unwrap_err().to_string(),
+        );
+        offline(&place, "old", |client| {
+            let result = client
+                .backup_self_contained(place.path(&format!("whole-{}", cause.len())), Some(&tier))
+                .wait();
+            assert_cause(result.unwrap_err().to_string());
+        });
+        let error = hand_over(place.builder("old"), &tier, TIMEOUT, |_| {}).unwrap_err();
+        assert!(error.to_string().contains("no progress for 50ms"), "{error}");
+    }
 }
 
 #[test]

@@ -1,20 +1,24 @@
 //! A store that repeats failed requests.
 
+use std::cell::Cell;
+use std::future::pending;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use corelog_io::store::{ObjectStore, Request, StoreErrorKind, Upload, Version, found};
+use corelog_format::tier::CATALOG_KEY;
+use corelog_io::store::{ObjectStore, Request, StoreError, StoreErrorKind, Upload, Version, found};
+use futures_lite::future::or;
 use futures_timer::Delay;
+
+use super::Tier;
 
 /// Some stores allow one write per key per second. The probe needs several in a row.
 const WRITE_AGAIN_AFTER: Duration = Duration::from_millis(1100);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A store that has never responded may have a wrong URL or wrong keys, so that is reported sooner.
-const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Retry {
@@ -28,22 +32,43 @@ pub(super) enum Retry {
 pub(super) struct Retrying {
     store: Arc<dyn ObjectStore + Send + Sync>,
     rule: Retry,
+    first_response_timeout: Duration,
     has_responded: Arc<AtomicBool>,
 }
 
 impl Retrying {
-    pub(super) fn new(store: Arc<dyn ObjectStore + Send + Sync>, rule: Retry) -> Self {
-        Retrying { store, rule, has_responded: Arc::default() }
+    pub(super) fn new(tier: &Tier, rule: Retry) -> Self {
+        let (store, first_response_timeout) =
+            (Arc::clone(&tier.store), tier.first_response_timeout);
+        Retrying { store, rule, first_response_timeout, has_responded: Arc::default() }
     }
 
     /// The pause before the next attempt, if there is one.
     fn pause(&self, repeats: u32, failing_for: Duration) -> Option<Duration> {
-        let timeout = match self.rule {
-            Retry::WritesOnce => return (repeats == 0).then_some(WRITE_AGAIN_AFTER),
-            Retry::For(timeout) if self.has_responded.load(Ordering::Relaxed) => timeout,
-            Retry::For(timeout) => timeout.min(FIRST_RESPONSE_TIMEOUT),
+        let Retry::For(timeout) = self.rule else {
+            return (repeats == 0).then_some(WRITE_AGAIN_AFTER);
         };
         (failing_for < timeout).then(|| failing_for.clamp(PAUSE_MIN, PAUSE_MAX))
+    }
+
+    /// Ends if the store misses the timeout for its first response, and otherwise never.
+    async fn first_response_missed(&self) {
+        let is_awaited =
+            || self.rule != Retry::WritesOnce && !self.has_responded.load(Ordering::Relaxed);
+        // The first request may be a long download over a slow link, so a short one is tried as well.
+        let probe = async {
+            Delay::new(self.first_response_timeout / 2).await;
+            if is_awaited() && found(self.store.get_range(CATALOG_KEY, 0..1).await).is_ok() {
+                self.has_responded.store(true, Ordering::Relaxed);
+            }
+            pending::<()>().await;
+        };
+        if is_awaited() {
+            or(probe, Delay::new(self.first_response_timeout)).await;
+        }
+        if !is_awaited() {
+            pending::<()>().await;
+        }
     }
 
     fn retry<T: 'static>(
@@ -53,14 +78,26 @@ impl Retrying {
     ) -> Request<T> {
         let (first, this, key) = (request(&*self.store, key), self.clone(), key.to_owned());
         Box::pin(async move {
-            let (mut result, since, mut repeats) = (first.await, Instant::now(), 0);
-            while result.as_ref().is_err_and(|error| error.kind == StoreErrorKind::Unavailable) {
-                let Some(pause) = this.pause(repeats, since.elapsed()) else { return result };
-                Delay::new(pause).await;
-                (result, repeats) = (request(&*this.store, &key).await, repeats + 1);
-            }
-            this.has_responded.store(true, Ordering::Relaxed);
-            result
+            let last_error = Cell::new(None);
+            let attempts = async {
+                let (since, mut result, mut repeats) = (Instant::now(), first.await, 0);
+                while result.as_ref().is_err_and(|error| error.kind == StoreErrorKind::Unavailable)
+                {
+                    let Some(pause) = this.pause(repeats, since.elapsed()) else { return result };
+                    last_error.set(result.err());
+                    Delay::new(pause).await;
+                    (result, repeats) = (request(&*this.store, &key).await, repeats + 1);
+                }
+                this.has_responded.store(true, Ordering::Relaxed);
+                result
+            };
+            let timeout = async {
+                this.first_response_missed().await;
+                let (location, waited) = (this.location(), this.first_response_timeout);
+                let why = format!("{location} did not respond within {waited:?}");
+                Err(last_error.take().unwrap_or(StoreError::new(StoreErrorKind::Unavailable, why)))
+            };
+            or(attempts, timeout).await
         })
     }
 
