@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::{Rc, Weak};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use corelog_io::task::then;
@@ -23,12 +24,14 @@ pub(crate) enum Job {
     Remote,
     /// Seal early, evict.
     Local,
-    /// Read where the bucket's log ends, while appends wait.
+    /// Read where the bucket's log ends, before the first append.
     Probe,
+    /// The same, for a partition at which a request is already waiting.
+    UrgentProbe,
 }
 
 impl Job {
-    pub(crate) const ALL: [Job; 3] = [Job::Remote, Job::Local, Job::Probe];
+    pub(crate) const ALL: [Job; 4] = [Job::Remote, Job::Local, Job::Probe, Job::UrgentProbe];
 }
 
 /// An open partition.
@@ -72,7 +75,10 @@ impl<P: Platform> Tier<P> {
     pub(crate) fn queue(self: &Rc<Self>, job: Job, member: Weak<dyn Member>) {
         let queue = &self.schedule.queues[job as usize];
         queue.waiting.borrow_mut().push_back(member);
-        if queue.workers.get() == WORKERS {
+        // All shards share the store's connections. Urgent probes and the claim must find a free one.
+        let sharing =
+            if job == Job::Probe { self.ownership.shards.load(Ordering::Relaxed) } else { 1 };
+        if queue.workers.get() >= (WORKERS / sharing).max(1) {
             return;
         }
         queue.workers.update(|count| count + 1);

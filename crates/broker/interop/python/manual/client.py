@@ -83,7 +83,8 @@ class Client:
     def wait_ready(self, status: int = 200) -> None:
         def check() -> bool:
             found, body = self.get("/ready")
-            return found == status and not body.startswith("starting")
+            is_starting = body.startswith("starting") or "reading the bucket's manifest" in body
+            return found == status and not is_starting
 
         wait_for(f"{status} from {self.host}/ready", check)
 

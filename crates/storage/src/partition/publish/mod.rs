@@ -15,7 +15,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_io::{Clock, Platform};
+use corelog_io::{Clock, Platform, Spawn};
 
 use self::round::Publisher;
 use self::state::{BucketEnd, START_TIMEOUT, State};
@@ -53,7 +53,7 @@ impl<P: Platform> Tiering<P> {
         is_start_unknown: bool,
     ) -> Option<Rc<Self>> {
         let (tier, remote) = log.shared.tier().cloned().zip(log.remote.clone())?;
-        let state = Cell::new(State::new(tier.now_us(), is_start_unknown));
+        let state = Cell::new(State::new(tier.platform.clock().monotonic_us(), is_start_unknown));
         let ((publisher, active_bytes), log, repairer) =
             (Default::default(), Rc::clone(log), repairer());
         let tiering = Rc::new(Self { log, repairer, tier, remote, state, publisher, active_bytes });
@@ -70,6 +70,24 @@ impl<P: Platform> Tiering<P> {
             self.update(|state| state.bucket_end = BucketEnd::Unread);
             self.schedule(Job::Probe);
         }
+    }
+
+    /// Lets the probe overtake those of other partitions, because a request waits for it, and ends that
+    /// wait at the deadline.
+    pub(super) fn expedite_probe(self: &Rc<Self>) {
+        if self.state().is_awaited {
+            return;
+        }
+        self.update(|state| state.is_awaited = true);
+        self.schedule(Job::UrgentProbe);
+        let (clock, tiering) = (self.tier.platform.clock(), Rc::downgrade(self));
+        let deadline = clock.sleep(self.state().until_deadline(clock.monotonic_us()));
+        self.tier.platform.spawn().spawn(async move {
+            deadline.await;
+            if let Some(tiering) = tiering.upgrade() {
+                tiering.look(&mut TierStats::default());
+            }
+        });
     }
 
     /// Takes over what the partition had found out before it was reopened.
@@ -90,7 +108,9 @@ impl<P: Platform> Tiering<P> {
         let mut state = self.state();
         change(&mut state);
         self.state.set(state);
-        let conditions = state.conditions(self.role(), self.remote.is_known(), self.tier.now_us());
+        let (is_stale, now_us) =
+            (self.tier.ownership.is_stale(), self.tier.platform.clock().monotonic_us());
+        let conditions = state.conditions(self.role(), self.remote.is_known(), is_stale, now_us);
         self.log.host().set_conditions(&conditions);
     }
 
@@ -114,7 +134,8 @@ impl<P: Platform> Tiering<P> {
 
     fn schedule(self: &Rc<Self>, job: Job) {
         let is_due = || match job {
-            Job::Probe => self.state().needs_probe(self.role()),
+            Job::UrgentProbe if !self.state().is_awaited => false,
+            Job::Probe | Job::UrgentProbe => self.state().needs_probe(self.role()),
             Job::Remote => self.is_round_due(),
             Job::Local => self.is_local_job_due(),
         };
@@ -126,7 +147,8 @@ impl<P: Platform> Tiering<P> {
 
     async fn run(self: Rc<Self>, job: Job) {
         let result = match job {
-            Job::Probe => self.probe().await,
+            Job::Probe | Job::UrgentProbe if self.state().is_probing => Ok(()),
+            Job::Probe | Job::UrgentProbe => self.probe().await,
             Job::Remote => self.round().await,
             Job::Local => self.local_job().await,
         };
@@ -163,7 +185,10 @@ impl<P: Platform> Tiering<P> {
         if is_needed() && is_over(took * PROBE_PAUSE_FACTOR, failed_us, began_us) {
             let read = before(tier.platform.clock().sleep(START_TIMEOUT), read);
             let read = before(log.status.refused(Operation::Poll), read);
-            end = read.await.ok_or(TierError::Closed)?.flatten();
+            self.update(|state| state.is_probing = true);
+            let read = read.await;
+            self.update(|state| state.is_probing = false);
+            end = read.ok_or(TierError::Closed)?.flatten();
             let took = Duration::from_micros(tier.now_us().abs_diff(began_us)).min(START_TIMEOUT);
             end.is_none().then(|| tier.failed_probe.set((tier.now_us(), took)));
         }
@@ -182,6 +207,9 @@ impl<P: Platform> Tiering<P> {
         let journaled = self.log.in_backlog(|backlog| backlog.end_offset());
         let is_ahead = end > self.log.end.appended().next_offset.max(journaled)
             && !self.log.shared.has_replicas();
+        if is_ahead {
+            self.tier.ownership.set_behind();
+        }
         let found = if is_ahead { BucketEnd::Ahead } else { BucketEnd::NotAhead };
         self.update(|state| state.bucket_end = found);
     }

@@ -6,14 +6,20 @@ use crate::condition::Condition;
 use crate::tier::schedule::Job;
 use crate::tier::{Role, TierError, is_over};
 
-/// How long a partition that was just opened waits for the store, and for the claim of the bucket.
+/// How long a partition that was just opened waits for the store, and for the claim of the bucket. Time in
+/// a queue counts, so the wait does not grow with the number of partitions.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_MIN: Duration = Duration::from_millis(200);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Default, Clone, Copy)]
 pub(in crate::partition) struct State {
+    /// On the monotonic clock.
     opened_us: u64,
+    /// A request has had to wait for the probe.
+    pub(super) is_awaited: bool,
+    /// One of the two probe jobs is reading the manifest.
+    pub(super) is_probing: bool,
     pub(super) bucket_end: BucketEnd,
     pub(super) is_diverged: bool,
     /// The bucket's manifest has listed the segments below this, in this run. No others are evicted.
@@ -39,7 +45,7 @@ pub(super) enum BucketEnd {
     /// The manifest is lost, so the first round has to look at the objects.
     Unlisted,
     Ahead,
-    /// The store has failed. Appends continue until the ends can be compared.
+    /// The store has failed. Unless the directory is stale, appends continue until the ends can be compared.
     Unknown,
     #[default]
     NotAhead,
@@ -75,6 +81,11 @@ impl State {
 
     pub(super) fn job(&self, job: Job) -> JobState {
         self.jobs[job as usize]
+    }
+
+    /// The time until appends stop waiting for the bucket.
+    pub(super) fn until_deadline(&self, monotonic_us: u64) -> Duration {
+        START_TIMEOUT.saturating_sub(Duration::from_micros(monotonic_us.abs_diff(self.opened_us)))
     }
 
     /// A fenced directory runs no round that would make up for a failed probe, so it probes again.
@@ -116,20 +127,24 @@ impl State {
         &self,
         role: Role,
         is_known: bool,
-        now_us: u64,
+        is_stale: bool,
+        monotonic_us: u64,
     ) -> [(Condition, bool); 4] {
-        let (job, is_early) =
-            (self.job(Job::Remote), !is_over(START_TIMEOUT, self.opened_us, now_us));
+        let (job, is_early) = (self.job(Job::Remote), !self.until_deadline(monotonic_us).is_zero());
         // A slow or failing local disk only delays the comparison.
-        let is_expected =
-            if job.failures == 0 { job.is_queued || is_early } else { job.has_disk_error };
+        let is_expected = if job.failures == 0 {
+            job.is_queued || is_early || self.bucket_end == BucketEnd::Unread
+        } else {
+            job.has_disk_error
+        };
         let (is_starting, is_behind) = match (self.bucket_end, role) {
             // A read-only restore never claims the bucket. A fenced directory may still take it over.
-            (BucketEnd::NotAhead | BucketEnd::Unknown, _) | (_, Role::ReadOnly) => (false, false),
-            (BucketEnd::Unread, _) => (true, false),
-            (BucketEnd::Unlisted, _) => (is_early, false),
+            (BucketEnd::NotAhead, _) | (_, Role::ReadOnly) => (false, false),
             (BucketEnd::Ahead, Role::Undecided) => (is_early, !is_early),
             (BucketEnd::Ahead, Role::Owner | Role::Fenced) => (false, true),
+            _ if is_stale => (is_early, !is_early),
+            (BucketEnd::Unread | BucketEnd::Unlisted, _) => (is_early, false),
+            (BucketEnd::Unknown, _) => (false, false),
         };
         let may_compare = matches!(role, Role::Owner | Role::Undecided) || job.is_queued;
         [
