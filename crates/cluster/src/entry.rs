@@ -87,7 +87,7 @@ pub(crate) struct Batch {
     pub(crate) len: u32,
     pub(crate) checksum: u64,
     /// It has no bytes. At level 1, it and all before it are committed and deleted. At level 2 it may
-    /// also be damaged on every node or omitted for lack of space, so the receiver deletes nothing.
+    /// also be damaged or missing on every reachable node, so the receiver deletes nothing.
     pub(crate) is_hollow: bool,
     #[serde(skip)]
     pub(crate) body: Option<Bytes>,

@@ -86,6 +86,10 @@ pub(crate) fn salvage_failed(path: &Path, error: &std::io::Error) {
     warn!(name: "salvage_failed", target: TARGET, { path = %path.display(), %error }, "quarantined batches were not put back, and need a peer's copy");
 }
 
+pub(crate) fn batches_set_aside(path: &Path) {
+    warn!(name: "batches_set_aside", target: TARGET, { path = %path.display() }, "batches that are not known to be committed were moved to quarantine");
+}
+
 pub(crate) fn node_impaired(why: &str) {
     warn!(name: "node_impaired", target: TARGET, { why }, "this node leads only if no other can");
 }

@@ -13,7 +13,7 @@ use crate::entry::{Starts, Types, Vote, batch_of};
 use crate::net::frame::{Connection, Reader};
 use crate::net::peers::{Query, Response};
 use crate::net::{PATIENCE, Reply, Request};
-use crate::replicate::snapshot::{Ends, Sent, Wanted};
+use crate::replicate::snapshot::{Sent, Wanted};
 use crate::serve::read_append;
 use crate::store::Checkpoint;
 
@@ -33,7 +33,7 @@ pub async fn receive(input: &[u8]) {
     round_trip::<Coded<Vote>>(&stream).await;
     round_trip::<Checkpoint>(&stream).await;
     round_trip::<Option<Starts>>(&stream).await;
-    round_trip::<(Wanted, Ends)>(&stream).await;
+    round_trip::<Wanted>(&stream).await;
     round_trip::<Sent>(&stream).await;
     if let Some(Reply::Admin(Step::Done(status))) = round_trip(&stream).await {
         assert!(status.to_string().lines().count() > status.members.len());

@@ -57,7 +57,7 @@ pub(crate) struct View {
     pub(crate) full_disk: Option<PathBuf>,
     pub(crate) is_majority_full: bool,
     pub(crate) has_uncommitted: bool,
-    /// A full majority holds up a send of this term, and could omit it in the next.
+    /// A full majority holds up a send, and the other voters could elect a leader without it.
     pub(crate) has_blocked_send: bool,
     pub(crate) is_clock_wrong: bool,
     pub(crate) awaits_backup: bool,

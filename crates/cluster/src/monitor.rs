@@ -23,6 +23,9 @@ const CHECKPOINT_BYTES: usize = 128 << 20;
 /// The longest interval while a follower lacks space, because only a snapshot brings it deletions.
 const CHECKPOINT_EXHAUSTED: Duration = Duration::from_secs(5);
 
+/// The error with which a leader makes way for one whose log lacks those sends.
+pub(crate) const BLOCKED_SEND: &str = "no majority has disk space for its last sends";
+
 type Metrics = RaftMetrics<Types>;
 
 /// Runs until openraft stops.
@@ -59,7 +62,7 @@ pub(crate) async fn watch(node: &Running) -> io::Result<()> {
             trusting = Some(tokio::spawn(async move { store.check(store.trust().await) }));
         }
         if decision.ends_term {
-            return Err(io::Error::other("no majority has disk space for its last sends"));
+            return Err(io::Error::other(BLOCKED_SEND));
         } else if let Some(why) = decision.hands_over {
             hand_over(node, why).await;
         }
@@ -103,6 +106,11 @@ impl Checkpoints {
         let mut interval = node.shared.options.checkpoint_every;
         if metrics.replication.iter().flatten().any(|(id, _)| node.store.peers.is_exhausted(*id)) {
             interval = interval.min(CHECKPOINT_EXHAUSTED);
+        } else if node.shared.space.capacity().full.is_none()
+            && node.store.state().missing_messages > 0
+        {
+            // An absent node may hold the last copy, and needs the entries to prove that it is committed.
+            interval = Duration::MAX;
         }
         let is_due = !self.awaits_follower(node, metrics) && self.asked.elapsed() >= interval;
         if entries > 0 && (is_urgent || is_due) {
@@ -276,11 +284,9 @@ fn view(node: &Running, metrics: &Metrics, is_majority_full: bool) -> View {
     let apply_steps = node.store.apply_steps();
     let (state, own_us) = (node.store.state(), now_us());
     let uncommitted = state.slots.range(status.applied + status.lag + 1..).map(|it| &it.1.entry);
-    let mut own =
-        uncommitted.clone().rev().take_while(|it| it.log_id.leader_id == metrics.vote.leader_id);
-    // Older releases report no progress, and omit nothing.
-    let (peers, has_holes) = (&node.store.peers, state.level >= Level::Two);
-    let can_omit = has_holes && peers.reports().keys().all(|id| peers.progress(*id).is_some());
+    let has_send = || uncommitted.clone().any(|it| batch_of(it).is_some());
+    let other_vote = |id| node.store.peers.report(id).filter(|it| !it.is_suspect).map(drop);
+    let has_holes = state.level >= Level::Two;
     let applied_by = |id| Some((id, node.store.peers.progress(id)?.0.applied?));
     View {
         status,
@@ -302,7 +308,9 @@ fn view(node: &Running, metrics: &Metrics, is_majority_full: bool) -> View {
         full_disk: node.shared.space.capacity().full,
         is_majority_full,
         has_uncommitted: uncommitted.clone().next().is_some(),
-        has_blocked_send: is_majority_full && can_omit && own.any(|it| batch_of(it).is_some()),
+        has_blocked_send: is_majority_full
+            && has_send()
+            && by_majority(metrics, other_vote).is_some(),
         is_clock_wrong: state.clock.is_some_and(|clock| clock.correct(own_us) != own_us),
         awaits_backup: state.awaits_backup,
         election_timeout: node.shared.options.election_timeout,

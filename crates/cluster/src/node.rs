@@ -146,6 +146,10 @@ impl Thread {
                 Err(_) => "a task panicked".to_owned(),
             };
             pause = if began.elapsed() > PAUSE_MAX { PAUSE_MIN } else { PAUSE_MAX.min(2 * pause) };
+            if error == monitor::BLOCKED_SEND {
+                // This node has the longest log, so the others must hold their election without it.
+                pause = 4 * self.shared.options.election_timeout;
+            }
             self.shared.events.node_paused(&error, pause);
             // Clients can still learn from it where else to ask.
             let mut status = Status::clone(&self.shared.status());
@@ -199,7 +203,7 @@ impl Thread {
             let shared = Arc::clone(&this.shared);
             let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
             let (client, record) = (shared.client.clone(), Arc::clone(&this.record));
-            let store = Store::open(client, wal.client(), &dir, record, peers).await?;
+            let store = Store::open(client, wal.client(), &dir, record, peers, is_forced).await?;
             if is_forced {
                 return store.secede(shared.options.addresses.clone()).await;
             }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
@@ -15,13 +14,12 @@ use tokio::task::JoinHandle;
 
 use crate::action::Step;
 use crate::codec::Coded;
-use crate::entry::{Level, Types, batch_of_mut};
+use crate::entry::{Level, Types, batch_of, batch_of_mut};
 use crate::net::frame::{Connection, Reader, within};
 use crate::net::peers::{Query, Response};
 use crate::net::{Call, IDLE_TIME, Levels, PATIENCE, Reply, Request};
 use crate::replicate::snapshot;
 use crate::shared::{Running, Shared};
-use crate::space::{Intake, Standing, await_intake};
 use crate::{admin, reports, restore};
 
 /// Connections that have not authenticated yet, and those that have.
@@ -149,8 +147,8 @@ async fn append_all(
     let (is_open, closed) = oneshot::channel::<()>();
     let state = (reader, is_open, Arc::clone(node));
     let requests = stream::unfold(state, |(mut reader, is_open, node)| async {
-        let mut request = read_append(&mut reader).await.ok()?;
-        fit_to_space(&node, &mut request).await.ok()?;
+        let request = read_append(&mut reader).await.ok()?;
+        await_space(&node, &request).await.ok()?;
         Some((request, (reader, is_open, node)))
     });
     // While openraft waits for the disk, abandoned heartbeats must not keep their connections.
@@ -165,21 +163,12 @@ async fn append_all(
     Ok(())
 }
 
-/// Waits until each batch of `request` may be stored, or makes its entry hollow.
-async fn fit_to_space(node: &Running, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
-    let (space, level) = (&node.shared.space, node.store.state().level);
-    for entry in &mut request.entries {
-        let id = entry.log_id;
-        let Some(batch) = batch_of_mut(entry).filter(|it| !it.is_hollow) else { continue };
-        let standing = || match node.raft.metrics().borrow_watched().cluster_committed {
-            committed if committed.max(request.leader_commit) >= Some(id) => Standing::Committed,
-            _ if id.leader_id != request.vote.leader_id => Standing::Inherited,
-            _ => Standing::Proposed,
-        };
-        // It may go to the entry log first. The next measurement corrects that.
-        let bytes = 2 * u64::from(batch.len);
-        if await_intake(|| space.intake(bytes, standing(), level)).await? == Intake::Omit {
-            (batch.is_hollow, batch.body) = (true, None);
+/// Waits until each batch of `request` may be stored.
+async fn await_space(node: &Running, request: &AppendEntriesRequest<Types>) -> io::Result<()> {
+    for entry in &request.entries {
+        if let Some(batch) = batch_of(entry).filter(|it| !it.is_hollow) {
+            // It may go to the entry log first. The next measurement corrects that.
+            node.shared.space.receive(2 * u64::from(batch.len)).await?;
         }
     }
     Ok(())

@@ -180,7 +180,8 @@ impl Running {
         Some(self.raft.as_leader().ok()?.to_committed_leader_id())
     }
 
-    /// True if a follower without space may have omitted a batch of the term of `leader`.
+    /// True if a batch of the term of `leader` may be on no majority. A full follower of an older release
+    /// confirms the entries of earlier terms without their batches.
     fn may_lack_copies(&self, leader: LeaderId) -> bool {
         let is_current = self.shared.serves() && *lock(&self.ready) == Some(leader);
         !is_current && self.store.peers.ids().into_iter().any(|id| self.store.peers.is_full(id))

@@ -8,10 +8,8 @@
 //!
 //! The ballast is for disks that preallocation or another program has filled.
 //!
-//! If the others commit nothing for a second, an exhausted follower catches up without the batches, and
-//! copies them when it has space again. It never counts as a copy of a batch that it has omitted, so a send
-//! in flight may fit on no majority. The leader then ends its term after 10 s, and the next term commits
-//! that send without acknowledging it.
+//! A follower never confirms an entry without storing its batch, so a send in flight may fit on no majority.
+//! The leader then pauses after 10 s, and the others elect a leader whose log lacks that send.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,7 +23,6 @@ use std::time::{Duration, Instant};
 use corelog::volumes::{Volume, Volumes};
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
-use crate::entry::Level;
 use crate::net::PATIENCE;
 use crate::store::{REFERENCE_BYTES, Store, WAL_DIRECTORY};
 use crate::sync::{blocking, lock};
@@ -34,25 +31,6 @@ use crate::sync::{blocking, lock};
 const RESERVE_BYTES: u64 = 512 << 20;
 const BALLAST_BYTES_MAX: u64 = 32 << 20;
 const MEASURE_EVERY: Duration = Duration::from_millis(100);
-
-/// How far a batch from the leader has come.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Standing {
-    /// Its producer waits, and this node's response counts as a copy.
-    Proposed,
-    /// It is of an earlier term, so it was acknowledged without this node or never will be.
-    Inherited,
-    Committed,
-}
-
-/// What a follower does with a batch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Intake {
-    Store,
-    Wait,
-    /// It keeps only the entry, and the offsets become a hole.
-    Omit,
-}
 
 /// The space of the node's tightest file system.
 #[derive(Debug, Clone, Default)]
@@ -86,15 +64,9 @@ impl Capacity {
         if self.full.is_some() { 0 } else { self.available.max(0) as u64 }
     }
 
-    /// `is_needed` means that the others commit nothing without this node. Level 1 has no holes.
-    fn intake(&self, bytes: u64, standing: Standing, is_needed: bool, level: Level) -> Intake {
-        use Standing::{Committed, Inherited, Proposed};
-        let fits = bytes as i64 <= self.usable;
-        match (self.is_exhausted(), is_needed, standing, fits, level) {
-            (false, ..) | (true, true, Proposed | Inherited, true, _) => Intake::Store,
-            (true, true, Inherited | Committed, _, Level::Two) => Intake::Omit,
-            (true, false, ..) | (true, _, Proposed, false, _) | (.., Level::One) => Intake::Wait,
-        }
+    /// `is_needed` means that the others commit nothing without this node.
+    fn accepts(&self, bytes: u64, is_needed: bool) -> bool {
+        !self.is_exhausted() || (is_needed && bytes as i64 <= self.usable)
     }
 
     fn take(&mut self, bytes: u64) {
@@ -164,25 +136,23 @@ impl Space {
         fits
     }
 
-    /// Decides on `bytes` from the leader, and accounts for them.
-    pub(crate) fn intake(&self, bytes: u64, standing: Standing, level: Level) -> Intake {
-        let mut capacity = lock(&self.capacity);
-        let intake = capacity.intake(bytes, standing, self.is_needed.load(Relaxed), level);
-        capacity.take(if intake == Intake::Store { bytes } else { 0 });
-        intake
-    }
-}
-
-/// Repeats `decide` while it waits, for as long as the leader does.
-pub(crate) async fn await_intake(decide: impl Fn() -> Intake) -> io::Result<Intake> {
-    let began = Instant::now();
-    while began.elapsed() < PATIENCE {
-        match decide() {
-            Intake::Wait => tokio::time::sleep(MEASURE_EVERY).await,
-            intake => return Ok(intake),
+    /// Waits until `bytes` from the leader may be stored, and accounts for them. It gives up when the leader does.
+    pub(crate) async fn receive(&self, bytes: u64) -> io::Result<()> {
+        let try_take = || {
+            let mut capacity = lock(&self.capacity);
+            let fits = capacity.accepts(bytes, self.is_needed.load(Relaxed));
+            capacity.take(if fits { bytes } else { 0 });
+            fits
+        };
+        let began = Instant::now();
+        while !try_take() {
+            if began.elapsed() >= PATIENCE {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            tokio::time::sleep(MEASURE_EVERY).await;
         }
+        Ok(())
     }
-    Err(io::ErrorKind::StorageFull.into())
 }
 
 /// Measures the disks for one run of the node. Dropping it frees the ballast for the next recovery.
@@ -242,24 +212,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_batch_blocks_a_needed_node_unless_it_would_count_as_a_copy() {
-        use Standing::*;
+    fn a_needed_follower_stores_batches_down_to_a_quarter_of_its_reserve() {
         // The reserve is 100 bytes, and the batch has 10.
         let volume = |free_bytes| Volume { path: PathBuf::new(), free_bytes, total_bytes: 800 };
-        for (free, standing) in
-            (0..200).flat_map(|it| [Proposed, Inherited, Committed].map(|s| (it, s)))
-        {
+        for free in 0..200 {
             let capacity = Capacity::of(&[800, free, 700].map(volume));
             assert_eq!(capacity.spare_bytes() > 0, free >= 100);
-            for (is_needed, level) in
-                [Level::One, Level::Two].map(|it| [(false, it), (true, it)]).concat()
-            {
-                let intake = capacity.intake(10, standing, is_needed, level);
-                let stores = free >= 50 || (is_needed && standing != Committed && free >= 35);
-                let may_omit = is_needed && standing != Proposed && level == Level::Two;
-                let found = (intake == Intake::Store, intake != Intake::Wait);
-                assert_eq!(found, (stores, stores || may_omit), "{free} {standing:?} {level:?}");
-            }
+            let accepts = [false, true].map(|is_needed| capacity.accepts(10, is_needed));
+            assert_eq!(accepts, [free >= 50, free >= 35], "{free}");
         }
     }
 

@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use corelog::format::{BATCH_BYTES_MAX, BatchHeader};
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use serde::{Deserialize, Serialize};
@@ -16,7 +15,6 @@ use crate::events;
 use crate::net::frame::Connection;
 use crate::net::unexpected;
 use crate::shared::Running;
-use crate::space::{Intake, Standing, await_intake};
 use crate::store::{Checkpoint, Fetched, Store};
 
 /// Each side may have to wait for its disk or its object store.
@@ -37,11 +35,9 @@ pub(crate) enum Sent {
 }
 
 /// The offset from which each life is wanted, or the vote of a later leader.
+///
+/// A full node of an older release appends a request to leave out batches, which is ignored.
 pub(crate) type Wanted = Result<Vec<u64>, Coded<Vote>>;
-
-/// Follows [`Wanted`] if the receiver lacks space: the offset up to which it wants each life.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct Ends(#[serde(with = "crate::codec::trailing")] pub(crate) Option<Vec<u64>>);
 
 pub(crate) async fn send(
     Connection { mut reader, mut writer }: Connection,
@@ -54,15 +50,14 @@ pub(crate) async fn send(
     if level >= Level::Two {
         writer.send(&snapshot.starts, &[], PATIENCE).await?;
     }
-    let (wanted, Ends(ends)): (Wanted, Ends) = reader.receive(PATIENCE).await?;
+    let wanted: Wanted = reader.receive(PATIENCE).await?;
     let wanted = match wanted {
         Ok(wanted) if wanted.len() == snapshot.lives.len() => wanted,
         Ok(_) => return Err(unexpected()),
         Err(Coded(later)) => return Ok(SnapshotResponse::new(later)),
     };
-    let mut ends = ends.into_iter().flatten();
     for ((life, end, _), mut next) in snapshot.lives.iter().zip(wanted) {
-        let end = end.offset.min(ends.next().unwrap_or(u64::MAX));
+        let end = end.offset;
         while next < end {
             next = match store.read_committed(*life, next, CHUNK_BYTES).await? {
                 Fetched::Batches(mut batches) => {
@@ -118,15 +113,7 @@ pub(crate) async fn receive(
     }
     node.shared.events.snapshot_started(snapshot.lives.len());
     let (wanted, space) = (store.begin_staging(&snapshot).await?, &node.shared.space);
-    let intake = |bytes| space.intake(bytes, Standing::Committed, level);
-    let (held, mut ends) = (|life| store.with_track(life, |track| track.held()), None);
-    if intake(0) == Intake::Omit {
-        store.stage_deletions(&snapshot).await?;
-        // A hole would replace the hidden batches, so those are compared first. That takes no space.
-        ends = Some(snapshot.lives.iter().map(|(life, ..)| held(*life)).collect());
-    }
-    let has_ends = ends.is_some();
-    writer.send(&(Wanted::Ok(wanted), Ends(ends)), &[], PATIENCE).await?;
+    writer.send(&Wanted::Ok(wanted), &[], PATIENCE).await?;
     let mut bytes = 0;
     let infer_start = |life: Life, next: u64| {
         if level == Level::One && next > store.with_track(life, |track| track.committed) {
@@ -154,18 +141,12 @@ pub(crate) async fn receive(
         for len in lens {
             batches.push(reader.batch(len).await?);
         }
-        let base = |batch: Option<&Bytes>| Some(BatchHeader::parse(batch?).ok()?.base_offset);
-        let (first, last) =
-            base(batches.first()).zip(base(batches.last())).ok_or_else(unexpected)?;
-        if !has_ends || last >= held(life) {
-            if space.capacity().is_exhausted() {
-                store.stage_deletions(&snapshot).await?;
-            }
-            if await_intake(|| intake(chunk)).await? == Intake::Omit {
-                // The next transfer leaves out the rest.
-                return Err(io::ErrorKind::StorageFull.into());
-            }
+        let first = batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
+        let first = first.ok_or_else(unexpected)?.base_offset;
+        if space.capacity().is_exhausted() {
+            store.stage_deletions(&snapshot).await?;
         }
+        space.receive(chunk).await?;
         infer_start(life, first);
         store.stage(life, batches).await?;
         if (bytes + chunk) / SETTLE_BYTES > bytes / SETTLE_BYTES {

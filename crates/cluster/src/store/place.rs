@@ -1,17 +1,15 @@
-//! Puts batches into their partitions, and takes them out again. The caller holds the `disk` lock.
+//! Puts batches into their partitions. The caller holds the `disk` lock.
 
 use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
 use corelog::Ack;
-use corelog::error::ControlError;
-use corelog::error::storage::LogError;
 
 use super::Store;
 use super::calls::{Pending, failed, retry};
 use super::copies::Fetched;
-use super::state::Track;
+use super::discard::Discard;
 use super::wal::Inlined;
 use crate::entry::{Batch, Level, Life};
 
@@ -84,7 +82,12 @@ impl Store {
     }
 
     /// Continues at `offset` after hollow entries, if the partition ends below it.
-    async fn skip_to(&self, life: Life, offset: u64, pending: &mut Pending) -> io::Result<()> {
+    pub(super) async fn skip_to(
+        &self,
+        life: Life,
+        offset: u64,
+        pending: &mut Pending,
+    ) -> io::Result<()> {
         if self.state().track(life).stored >= offset {
             return Ok(());
         }
@@ -94,17 +97,6 @@ impl Store {
             Level::One => self.reset(life, offset).await,
             Level::Two => self.leave_hole(life, offset).await,
         }
-    }
-
-    /// Drops all batches and continues at `start`, below which everything is committed and deleted.
-    pub(super) async fn reset(&self, life: Life, start: u64) -> io::Result<()> {
-        let is_decided = self.with_track(life, |track| start <= track.start);
-        assert!(is_decided || self.state().level == Level::One, "no start deletes up to {start}");
-        retry(|| self.client.log(life.id()).reset_to(start)).await.map_err(failed(life))?;
-        self.with_track(life, |it| {
-            (it.stored, it.committed, it.unconfirmed_end) = (start, start, 0)
-        });
-        Ok(())
     }
 
     /// Continues at `end`, if the partition ends below it. The engine repairs what is missing.
@@ -146,78 +138,12 @@ impl Store {
     pub(super) async fn confirm(&self, batch: &Batch) -> io::Result<Comparison> {
         let comparison = self.compare(batch).await?;
         match comparison {
-            Comparison::Different => self.cut(batch.life, batch.base).await?,
+            Comparison::Different => {
+                self.cut(batch.life, batch.base, Discard::Contradicted).await?
+            }
             _ => self
                 .with_track(batch.life, |track| track.stored = track.stored.max(batch.end.offset)),
         }
         Ok(comparison)
-    }
-
-    /// Truncates every partition to its `end`, but keeps what is committed. A suspect node keeps the
-    /// rest too, as unconfirmed.
-    pub(super) async fn cut_all(&self, end: impl Fn(&Track) -> u64) -> io::Result<()> {
-        let beyond = |(life, track): (&Life, &Track)| {
-            let end = end(track).max(track.committed);
-            (track.stored > end).then_some((*life, end))
-        };
-        let cuts: Vec<_> = self.state().tracks.iter().filter_map(beyond).collect();
-        for (life, end) in cuts.into_iter().filter(|(life, _)| self.is_current(*life)) {
-            if self.is_suspect() {
-                self.with_track(life, |it| {
-                    (it.unconfirmed_end, it.stored) = (it.unconfirmed_end.max(it.stored), end)
-                });
-            } else {
-                self.cut(life, end).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Truncates the batches that are not known to be committed, unless all below `offset` are.
-    /// Returns the committed end.
-    ///
-    /// The partition may know more than the checkpoint does: tiering evicts only batches that have been
-    /// visible, which proves that they are committed, also after a restart.
-    pub(super) async fn cut_unproven(&self, life: Life, offset: u64) -> io::Result<u64> {
-        loop {
-            let (committed, held) = self.with_track(life, |it| (it.committed, it.held()));
-            if committed >= offset.min(held) {
-                return Ok(committed);
-            }
-            match self.try_cut(life, committed).await {
-                Err(ControlError::Log(LogError::Visible { visible, .. }))
-                    if visible > committed =>
-                {
-                    let end = visible.min(offset);
-                    self.with_track(life, |it| {
-                        (it.committed, it.stored) = (end, it.stored.max(end))
-                    });
-                }
-                cut => return cut.map(|()| committed).map_err(failed(life)),
-            }
-        }
-    }
-
-    pub(super) async fn cut(&self, life: Life, end: u64) -> io::Result<()> {
-        self.try_cut(life, end).await.map_err(failed(life))
-    }
-
-    async fn try_cut(&self, life: Life, mut end: u64) -> Result<(), ControlError> {
-        let (log, committed) = (self.client.log(life.id()), self.state().track(life).committed);
-        assert!(end >= committed, "{}: committed batches are truncated at {end}", life.id());
-        loop {
-            match retry(|| log.truncate_to(end)).await {
-                Ok(_) => break,
-                // A snapshot's batches have replaced those of entries that can no longer be committed.
-                Err(ControlError::Log(LogError::InsideBatch { start, .. }))
-                    if self.is_staging() =>
-                {
-                    end = start
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        self.with_track(life, |track| (track.stored, track.unconfirmed_end) = (end, 0));
-        Ok(())
     }
 }

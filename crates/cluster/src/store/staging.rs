@@ -4,7 +4,7 @@
 //! The node keeps its log and its vote meanwhile. Everything in a snapshot is committed, so a transfer that
 //! is never completed only leaves the catalog and some partitions ahead of the applied entries, as a
 //! restart does. The next transfer continues there. A hidden batch is replaced only if it differs, and its
-//! entry can then never be committed.
+//! entry can then never be committed. Where the snapshot has a gap, a batch is kept or set aside.
 
 use std::io;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use corelog::Ack;
 use corelog::format::BatchHeader;
 
 use super::calls::{Pending, failed};
+use super::discard::Discard;
 use super::place::Comparison;
-use super::state::State;
 use super::{Checkpoint, Store};
-use crate::entry::{Batch, Life, batch_of};
+use crate::entry::{Batch, Life};
 
 impl Store {
     /// True if partitions may hold batches of a snapshot that no checkpoint covers.
@@ -49,22 +49,10 @@ impl Store {
         let imported;
         (disk, imported) = self.change_catalog(disk, import).await;
         self.check(imported.map_err(io::Error::other))?;
-        let mut state = self.state();
-        let State { slots, tracks, .. } = &mut *state;
-        // An entry of the snapshot's last term is in the snapshot, and so are all before it.
-        let last = snapshot.meta.last_log_id;
-        let covered =
-            slots.range(..=snapshot.index().unwrap_or(0)).rev().map(|(_, slot)| &slot.entry);
-        let covered = covered
-            .skip_while(|entry| Some(entry.log_id.leader_id) != last.map(|last| last.leader_id));
-        for batch in covered.filter_map(batch_of) {
-            if let Some(track) =
-                tracks.get_mut(&batch.life).filter(|it| it.stored >= batch.end.offset)
-            {
-                track.committed = track.committed.max(batch.end.offset);
-            }
-        }
+        self.state().learn_proofs(snapshot);
+        self.check(self.lower_forks(|track| track.committed).await)?;
         drop(disk);
+        let mut state = self.state();
         Ok(snapshot.lives.iter().map(|(life, ..)| state.track(*life).committed).collect())
     }
 
@@ -84,7 +72,7 @@ impl Store {
                 let start = if held > start { start.min(committed) } else { start };
                 if self.is_current(life) {
                     self.stage_start(life, start);
-                    self.continue_at(life, start).await?;
+                    self.continue_at(life, start, None).await?;
                     self.raise_starts(&[(life, start)], &mut pending).await?;
                 }
             }
@@ -116,7 +104,7 @@ impl Store {
         // If this one is here, so are those before it.
         if base > committed && self.compare(&batch).await? != Comparison::Same {
             pending.finish(self).await?;
-            self.continue_at(life, base).await?;
+            self.continue_at(life, base, Some(&batch)).await?;
         }
         if base < self.with_track(life, |track| track.held()) {
             self.confirm(&batch).await?;
@@ -130,17 +118,22 @@ impl Store {
         Ok(())
     }
 
-    /// Skips the offsets below `offset` that are not committed here.
+    /// Continues at `offset`, below which the sender has no more batches. `next` is its batch there.
     ///
-    /// They become a hole even if this node holds hidden batches there, because it cannot prove that those
-    /// were committed.
-    async fn continue_at(&self, life: Life, offset: u64) -> io::Result<()> {
-        let committed = self.cut_unproven(life, offset).await?;
-        if offset <= committed {
+    /// Offsets above the start become a hole, unless this node has batches for them and can prove those.
+    async fn continue_at(&self, life: Life, offset: u64, next: Option<&Batch>) -> io::Result<()> {
+        let start = self.with_track(life, |track| track.start);
+        let committed = || self.with_track(life, |track| track.committed);
+        if offset > committed().max(start) {
+            self.keep_proven(life, offset, next).await?;
+        }
+        if offset > committed() {
+            self.cut(life, committed(), Discard::Unproven(offset)).await?;
+        }
+        if offset <= committed() {
             return Ok(());
         }
-        let start = self.with_track(life, |track| track.start);
-        if start > committed {
+        if start > committed() {
             self.reset(life, start.min(offset)).await?;
         }
         self.leave_hole(life, offset).await?;
@@ -174,7 +167,7 @@ impl Store {
             let _disk = self.disk.lock().await;
             for (life, end, _) in snapshot.lives.iter().filter(|(life, ..)| self.is_current(*life))
             {
-                self.continue_at(*life, end.offset).await?;
+                self.continue_at(*life, end.offset, None).await?;
             }
             let has_last = {
                 let state = self.state();

@@ -1,6 +1,7 @@
 //! The entries of the log and the positions of each partition, in memory. No I/O.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 
 use super::Checkpoint;
+use super::forks::Fork;
 use crate::clock::Plausible;
 use crate::entry::{
     Batch, Command, Consumer, End, Entry, Level, Life, LogId, Meta, Vote, batch_of, batch_of_mut,
@@ -58,15 +60,27 @@ pub(crate) struct Track {
     pub(crate) start: u64,
     /// On a suspect node, the batches from `stored` up to here have lost their entries.
     pub(super) unconfirmed_end: u64,
+    /// The end in the last snapshot that has begun to arrive.
+    pub(super) snapshot_end: End,
+    /// A snapshot has proved that the entries for the offsets below this one are committed.
+    pub(super) proven_entries: u64,
     /// The indexes of entries whose batches may not be in the partition yet.
     pub(super) unplaced: VecDeque<u64>,
     /// It has applied batches that no checkpoint has flushed.
     pub(super) is_dirty: bool,
+    /// As they are stored, oldest first.
+    pub(super) forks: Vec<Fork>,
     /// The replicated consumer offsets. The engine's follow them.
     pub(crate) offsets: BTreeMap<Consumer, u64>,
 }
 
 impl Track {
+    /// Notes that the partition holds committed batches up to `end`.
+    pub(super) fn commit(&mut self, end: u64) {
+        (self.committed, self.stored) = (self.committed.max(end), self.stored.max(end));
+        self.is_dirty = true;
+    }
+
     /// The partition's end, with the batches that have lost their entries.
     pub(crate) fn held(&self) -> u64 {
         self.stored.max(self.unconfirmed_end)
@@ -127,6 +141,19 @@ impl State {
 
     pub(super) fn batch(&self, index: u64) -> Option<&Batch> {
         batch_of(&self.slots.get(&index)?.entry)
+    }
+
+    /// The batches of `life` in the entry log that overlap `offsets`, each with its position there.
+    pub(super) fn inline_batches(&self, life: Life, offsets: Range<u64>) -> Vec<(Batch, u64)> {
+        if offsets.is_empty() {
+            return Vec::new();
+        }
+        let overlaps = |it: &Batch| it.base < offsets.end && offsets.start < it.end.offset;
+        let find = |slot: &Slot| {
+            let batch = batch_of(&slot.entry).filter(|it| it.life == life && overlaps(it))?;
+            Some((batch.clone(), slot.at.filter(|_| slot.is_inline)?))
+        };
+        self.slots.values().filter_map(find).collect()
     }
 
     pub(crate) fn last(&self) -> Option<LogId> {

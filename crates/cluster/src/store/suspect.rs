@@ -8,6 +8,7 @@ use std::io;
 
 use super::Store;
 use super::calls::Pending;
+use super::discard::Discard;
 use super::place::Comparison;
 use super::wal::{self, Inlined, Record};
 use crate::entry::{Level, batch_of};
@@ -48,7 +49,7 @@ impl Store {
             let (stored, unconfirmed_end) =
                 self.with_track(life, |it| (it.stored, it.unconfirmed_end));
             if unconfirmed_end > stored {
-                self.cut(life, stored).await?;
+                self.cut(life, stored, Discard::BeyondLog).await?;
             }
         }
         // Under the lock, so that a truncation from now on removes its batches.

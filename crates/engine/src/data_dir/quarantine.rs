@@ -153,7 +153,8 @@ impl Quarantine {
         Ok(None)
     }
 
-    fn dir(&self, id: PartitionId) -> PathBuf {
+    /// The partition's quarantine directory, which may not exist.
+    pub fn dir(&self, id: PartitionId) -> PathBuf {
         self.root.join(partition_path(id)).join(QUARANTINE_DIR)
     }
 

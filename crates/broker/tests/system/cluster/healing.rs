@@ -69,6 +69,31 @@ fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
     }
 }
 
+#[test]
+fn a_node_that_returns_with_the_last_copy_repairs_the_others_after_later_sends() {
+    let mut nodes = formed(&["--cluster-checkpoint", "1h"]);
+    nodes.settle();
+    nodes.stop(2);
+    nodes.options = vec!["--cluster-checkpoint", "100ms"];
+    nodes.start(2);
+    nodes.settle();
+    nodes.stop(1);
+    nodes.send_all(0..10, 70_000);
+    nodes.send_all(10..20, 100);
+    nodes.settle();
+    // The first checkpoint may have begun before the last send.
+    (0..2).for_each(|_| nodes.await_checkpoint(2, || nodes.commit_entry()));
+    nodes.kill(0);
+    nodes.kill(2);
+    fs::remove_dir_all(nodes.data(2).join(PARTITION)).unwrap();
+    nodes.start_all(1..3);
+    nodes.send_all(20..25, 100);
+    nodes.await_unready(1, "messages left");
+    nodes.start(0);
+    nodes.settle();
+    nodes.assert_serves(0..25);
+}
+
 /// Message 5 is lost everywhere, and messages 1 and 2 on one node each.
 fn replace_the_only_sound_node(checkpoint: &'static str) {
     let mut nodes = formed(&["--cluster-checkpoint", checkpoint]);

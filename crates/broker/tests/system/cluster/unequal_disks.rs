@@ -148,42 +148,72 @@ fn every_volume_of_a_node_is_watched() {
     }
 }
 
-/// Node 1 lacks more than its disk can take, and node 0 is lost.
-fn serve_with_a_full_follower(checkpoint: &'static str, is_restarted: bool) {
-    let disks = [disk()];
-    let (mut nodes, disk) = (formed(&disks, checkpoint), &disks[0].0.0);
+/// Node 1 is full, so only nodes 0 and 2 have the messages 1 to 20. Node 0 is killed and has no checkpoint
+/// of them, while the others soon replace their entries with one.
+fn behind_a_full_follower(disk: &Path, len: usize) -> Nodes {
+    let mut nodes = Nodes::new();
+    symlink(disk, nodes.data(1)).unwrap();
+    for (node, checkpoint) in [(0, "1h"), (1, "100ms"), (2, "100ms")] {
+        nodes.options = vec!["--cluster-checkpoint", checkpoint];
+        nodes.start(node);
+    }
+    nodes.join(3);
     nodes.create(1, &block(&[("segment_size", "1MiB")]));
-    nodes.send_all(0..1, LARGE);
+    nodes.send_all(0..1, len);
     nodes.settle();
     leave(disk, 55);
     nodes.await_unready(1, "full");
-    nodes.send_all(1..20, LARGE);
+    nodes.send_all(1..21, len);
     nodes.kill(0);
-    if is_restarted {
-        // It forgets which entries are committed.
-        nodes.kill(2);
-        nodes.start(2);
-    }
-    assert_eq!(nodes.consume(0), ((0..20).collect(), 0));
-    nodes.change(161, &store_body(&ME, 19));
-    nodes.change(138, &join([&topic(), &0_u32.to_le_bytes(), &1_u32.to_le_bytes()]));
-    nodes.await_unready(1, "messages left");
+    nodes
+}
+
+#[test]
+fn a_lost_disk_beside_a_full_one_loses_no_small_send() {
+    let ((disk, _mounted), _dir) = &disk();
+    let mut nodes = behind_a_full_follower(disk, 100);
+    // They fit into the reserve, so node 1 completes the majority.
+    assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
+    nodes.await_checkpoint(1, || nodes.change(161, &store_body(&ME, 20)));
+    nodes.kill(2);
+    nodes.start(0);
+    assert_eq!(nodes.consume(0), ((0..21).collect(), 0));
+    assert_eq!(nodes.stored(&ME), Some(20));
+}
+
+#[test]
+fn a_lost_disk_beside_a_full_one_loses_no_large_send() {
+    let ((disk, _mounted), _dir) = &disk();
+    let mut nodes = behind_a_full_follower(disk, LARGE);
     nodes.await_unready(2, "sends are refused");
+    let transfers = || nodes.log(1).matches("snapshot_started").count();
+    let before = transfers();
+    until("a repeated transfer to node 1", transfers, |count| *count > before);
+    assert!(nodes.applied(1) < nodes.applied(2), "it has confirmed batches that do not fit");
+    nodes.kill(2);
+    nodes.start(0);
     fs::remove_file(disk.join("taken")).unwrap();
-    nodes.command(1, &["remove", &nodes.peer(0)]).unwrap();
-    nodes.keep_only(1);
-    nodes.assert_serves(3..20);
-    assert_eq!(nodes.stored(&ME), Some(19));
+    nodes.assert_serves(0..21);
 }
 
 #[test]
-fn a_full_follower_completes_a_majority_after_a_snapshot() {
-    serve_with_a_full_follower("100ms", false);
-}
-
-#[test]
-fn a_full_follower_completes_a_majority_whose_leader_has_restarted() {
-    serve_with_a_full_follower("1h", true);
+fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
+    let disks = [disk(), disk()];
+    let nodes = formed(&disks, "1s");
+    nodes.create(1, &[]);
+    nodes.settle();
+    leave(&disks[0].0.0, 40);
+    nodes.await_unready(1, "full");
+    let leader = until("a leader with space", || nodes.leader(), |leader| *leader != 1);
+    let (client, follower) = (nodes.try_log_in(leader), nodes.process(2 - leader));
+    // The leader admits the send against the space that this follower has last reported.
+    follower.signal(Signal::STOP);
+    waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
+    client.and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE))).unwrap_err();
+    leave(&disks[1].0.0, 40);
+    follower.signal(Signal::CONT);
+    nodes.change(130, &named(STREAM));
+    assert!(nodes.question(200, &named(STREAM)).body.is_empty());
 }
 
 #[test]

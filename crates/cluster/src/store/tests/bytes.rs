@@ -19,7 +19,7 @@ use crate::codec::Coded;
 use crate::entry::{Batch, Command, Consumer, End, Entry, Life, Meta, Types, Vote};
 use crate::net::peers::{Applied, Details, Holding, Progress, Query, Report, Response};
 use crate::net::{Call, Levels, Reply, Request};
-use crate::replicate::snapshot::{Ends, Sent, Wanted};
+use crate::replicate::snapshot::{Sent, Wanted};
 use crate::store::Checkpoint;
 use crate::store::identity::Identity;
 use crate::store::state::Own;
@@ -252,7 +252,6 @@ fn level_two(lines: &mut Lines) {
     lines.add("locate", [Request::Locate(vec!["p:1".to_owned()])]);
     lines.add("catalog", [(Request::Catalog { cluster: 3 }, Reply::Catalog(vec![8]))]);
     lines.add("loss", [(Query::AcceptedLoss(life(), 5), Response::AcceptedLoss(Some(5..9)))]);
-    lines.add("ends", [None, Some(vec![9])].map(|it| (Wanted::Ok(vec![1]), Ends(it))));
     lines.add("adopt", [Query::AdoptLoss(life(), 5..9)]);
     let progress = Progress {
         position: (7, 8),
@@ -272,6 +271,12 @@ fn an_unknown_variant_or_version_asks_for_a_newer_release() {
         let error = Record::decode(version, &bytes).map(drop).unwrap_err();
         assert!(error.to_string().contains("newer release"), "{error}");
     }
+}
+
+#[test]
+fn an_older_nodes_request_to_leave_out_batches_is_ignored() {
+    let wanted: Wanted = crate::codec::decode("the message", &[0, 1, 1, 1, 9]).unwrap();
+    assert_eq!(wanted.ok(), Some(vec![1]));
 }
 
 #[test]

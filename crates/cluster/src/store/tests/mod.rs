@@ -3,10 +3,12 @@
 mod bytes;
 mod crashes;
 mod damage;
+mod gaps;
 mod log;
 mod rig;
 mod salvage;
 mod snapshots;
+mod stale;
 mod starts;
 mod suite;
 mod votes;
