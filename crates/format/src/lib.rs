@@ -63,8 +63,8 @@ pub use batch::{
 pub use index::{INDEX_ENTRY_LEN, IndexEntry};
 pub use names::{
     ACCEPT_LOSS, FileKind, INCOMPLETE_BACKUP_FILE, QUARANTINE_DIR, QuarantineKind, SegmentNote,
-    altered_file_name, earlier_altered_stem, gap_file_name, index_file_name, parse_file_name,
-    parse_gap_file_name, segment_file_name,
+    altered_file_name, earlier_altered_stem, gap_file_name, generation_file_name, index_file_name,
+    parse_file_name, parse_gap_file_name, parse_generation_file_name, segment_file_name,
 };
 pub use resync::{
     Anchor, Continuity, SearchBudget, may_be_payload, may_follow, next_any_header, next_header,

@@ -135,6 +135,17 @@ pub fn parse_gap_file_name(name: &str) -> Option<Range<u64>> {
     (!offsets.is_empty() && gap_file_name(&offsets) == name).then_some(offsets)
 }
 
+/// Name of the empty file by which a cluster's node tells a partition's directory from earlier copies.
+pub fn generation_file_name(generation: u64) -> String {
+    format!("{generation:0DIGITS$}.generation")
+}
+
+/// The generation in a name made by [`generation_file_name`].
+pub fn parse_generation_file_name(name: &str) -> Option<u64> {
+    let generation = name.strip_suffix(".generation")?.parse().ok()?;
+    (generation_file_name(generation) == name).then_some(generation)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -347,7 +347,7 @@ impl Peers {
     }
 
     /// Returns the response and its round-trip time.
-    async fn query(&self, id: u64, query: &Query) -> io::Result<(Response, Duration)> {
+    pub(crate) async fn query(&self, id: u64, query: &Query) -> io::Result<(Response, Duration)> {
         let timeout = 2 * self.timing.silence();
         loop {
             let idle = self.with(id, |known| {

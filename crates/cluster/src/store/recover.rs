@@ -15,6 +15,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::calls::{failed, retry};
 use super::identity::Identity;
+use super::proof::Proof;
 use super::replay::Replay;
 use super::state::{Slot, State};
 use super::wal::{Found, Wal};
@@ -46,13 +47,15 @@ fn not_opened(life: Life, error: ControlError) -> io::Error {
 }
 
 impl Store {
-    /// `client` is the engine's, and `wal` that of the entry log in `dir`.
+    /// `client` is the engine's, and `wal` that of the entry log in `dir`. A node that `is_forced` to
+    /// leave its cluster waits for no peer.
     pub(crate) async fn open(
         client: Client,
         wal: Client,
         dir: &Path,
         record: Arc<dyn Record>,
         peers: Peers,
+        is_forced: bool,
     ) -> io::Result<Store> {
         let (checkpoint, mut loss) = match Checkpoint::load(dir) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -120,7 +123,7 @@ impl Store {
             events::node_suspect(loss.unwrap_or("it was marked before this start"));
         }
         if is_member {
-            store.recover(was_flushed).await?;
+            store.recover(was_flushed, is_forced).await?;
         }
         if is_rewritten {
             store.rewrite_wal().await?;
@@ -132,10 +135,11 @@ impl Store {
     }
 
     /// The entries below `was_flushed` are known to have been durable, with their batches.
-    async fn recover(&self, was_flushed: u64) -> io::Result<()> {
+    async fn recover(&self, was_flushed: u64, is_forced: bool) -> io::Result<()> {
         self.check_catalog().await?;
         self.check_record().await?;
-        let shortened = self.measure().await?;
+        self.load_forks()?;
+        let shortened = self.measure(is_forced).await?;
         let contradicted = if self.is_suspect() { self.first_contradicted().await? } else { None };
         let next = contradicted.unwrap_or(self.state().next_index());
         let next = self.keep_damaged_entries(next, was_flushed, shortened).await?;
@@ -200,18 +204,20 @@ impl Store {
         !is_staging && applied > imported && applied >= Some(state.next_index())
     }
 
-    /// Learns where each partition ends, and shows what is known to be committed. Returns those that have
-    /// lost committed batches.
-    async fn measure(&self) -> io::Result<HashSet<Life>> {
+    /// Proves each partition's history, learns where it ends, and shows what is known to be committed.
+    /// Returns those that have lost committed batches.
+    async fn measure(&self, is_forced: bool) -> io::Result<HashSet<Life>> {
         let staged = self.state().own.staged.clone();
         for (life, end) in staged {
             let mut state = self.state();
             let track = state.track(life);
             track.committed = track.committed.max(end);
         }
+        let proof = Proof::new(self, is_forced);
         let measure = async |&life: &Life| {
             let (start, committed) = self.with_track(life, |track| (track.start, track.committed));
             let log = self.client.log(life.id());
+            proof.check(life, retry(|| log.bounds()).await.map_err(failed(life))?).await?;
             let bounds = retry(|| log.set_visible(committed)).await.map_err(failed(life))?;
             // The engine may have stayed open since the run before, and then remembers more.
             self.with_track(life, |it| {
@@ -279,6 +285,10 @@ impl Store {
         drop(quarantine);
         for (life, end) in ends {
             self.salvage(life, end).await?;
+            // The lost batches may return with their volume, followed by some that no entry names.
+            let named = self.with_track(life, |it| it.tail.offset.max(it.committed));
+            self.begin_fork(life, named).await?;
+            self.finish_fork(life).await?;
         }
         Ok(next)
     }

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use corelog_testkit::copy_at_one_moment;
 use corelog_testkit::wait::until;
 
 use super::formed;
@@ -10,7 +11,8 @@ use crate::accounts::SECRET;
 use crate::client::{join, name};
 use crate::messages::topic;
 use crate::nodes::Nodes;
-use crate::nodes::segments::{LARGE, PARTITION};
+use crate::nodes::leader::{Refusal, label, try_send};
+use crate::nodes::segments::{LARGE, PARTITION, await_stored};
 
 /// Restarts node 2 after `damage`, and waits until it has caught up.
 fn restart_after(nodes: &mut Nodes, damage: impl FnOnce(&Nodes)) {
@@ -124,4 +126,57 @@ fn a_volume_that_has_missed_a_purge_is_brought_up_to_date() {
     assert!(!nodes.log(2).contains("--rebuild-catalog"));
     nodes.keep_only(2);
     nodes.assert_serves(0..3);
+}
+
+#[test]
+fn a_returning_volume_does_not_bring_back_an_unacknowledged_send() {
+    const ABANDONED: u64 = 99;
+    let mut nodes = Nodes::new();
+    nodes.options = vec!["--cluster-checkpoint", "100ms", "--stop-timeout", "0s"];
+    let links = Links::form(&mut nodes, 3);
+    nodes.create(1, &[]);
+    nodes.send_all(0..2, 100);
+    nodes.settle();
+    links.change(|conditions| conditions.drops_batches = true);
+    let payload = label(ABANDONED) + &"x".repeat(LARGE);
+    let node = nodes.on_leader(|leader| {
+        let mut client = nodes.try_log_in(leader)?;
+        // The leader's lease outlasts its links, and it then closes the connection.
+        links.change(|it| it.cut = nodes.others(leader).iter().map(|to| (leader, *to)).collect());
+        match try_send(&mut client, 0, &payload).unwrap_err() {
+            Refusal::Closed => Ok(leader),
+            refusal => {
+                links.change(|it| it.cut.clear());
+                Err(refusal)
+            }
+        }
+    });
+    await_stored(&nodes.data(node), ABANDONED);
+    nodes.kill(node);
+    let (streams, volume) = (nodes.data(node).join("streams"), nodes.path("volume"));
+    fs::rename(&streams, &volume).unwrap();
+    links.change(|it| (it.cut, it.drops_batches) = (Vec::new(), false));
+    nodes.send_all(2..3, 100);
+    nodes.start(node);
+    // The volume ends at the committed end, and then before it. An earlier release recorded no forks.
+    for (later_sends, has_forks) in [(3..3, true), (3..5, true), (5..5, false)] {
+        nodes.send_all(later_sends, 100);
+        nodes.settle();
+        (0..2).for_each(|_| nodes.await_checkpoint(node, || nodes.commit_entry()));
+        nodes.kill(node);
+        copy_at_one_moment(&volume, &streams);
+        if has_forks {
+            let backup = nodes.run(&["--data", &node.to_string(), "--backup", "backup"]);
+            assert!(backup.as_ref().is_err_and(|it| it.contains("abandoned")), "{backup:?}");
+            let _ = fs::remove_dir_all(nodes.path("backup"));
+        } else {
+            fs::remove_dir_all(nodes.data(node).join("cluster/forks")).unwrap();
+        }
+        nodes.start(node);
+        nodes.settle();
+        await_stored(&nodes.data(node), 2);
+    }
+    assert_eq!(nodes.log(node).matches("00000000000000000002.stale-3-").count(), 3);
+    nodes.keep_only(node);
+    nodes.assert_serves(0..5);
 }

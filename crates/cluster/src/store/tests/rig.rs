@@ -173,7 +173,8 @@ impl Rig {
         let (wal, record) = (open_wal(&cluster, &options)?, Arc::new(record));
         let peers = Peers::new(options.credentials, Timing::DEFAULT);
         let store =
-            Store::open(engine.client(), wal.client(), &cluster, record.clone(), peers).await?;
+            Store::open(engine.client(), wal.client(), &cluster, record.clone(), peers, false)
+                .await?;
         Ok(Rig { store, record, _engines: [engine, wal], dir })
     }
 

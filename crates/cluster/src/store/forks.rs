@@ -1,0 +1,217 @@
+//! Records where a partition's log has left the history that an earlier copy of its directory may hold.
+//!
+//! A log forks when it is truncated, and when it continues without batches that it once held. Each fork has
+//! the next generation number. The cluster's folder records the fork first, and the partition's directory
+//! gets the number once it holds nothing of the abandoned history. A directory with a lower number is
+//! stale from the fork's offset on. Both records are names of empty files.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use corelog::format::{generation_file_name, parse_generation_file_name};
+use corelog::streams::Catalog;
+use corelog::{PartitionId, Quarantine, durable};
+
+use super::Store;
+use super::calls::failed;
+use super::state::Track;
+use crate::DIRECTORY;
+use crate::entry::Life;
+use crate::sync::blocking;
+
+const NAME: &str = "forks";
+/// The oldest forks of a partition are merged beyond this number.
+const FORKS_MAX: usize = 8;
+
+/// A directory of an earlier generation may hold abandoned batches from `offset` on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Fork {
+    generation: u64,
+    offset: u64,
+}
+
+impl Fork {
+    fn file_name(self, incarnation: u64) -> String {
+        format!("{incarnation}-{}-{}", self.generation, self.offset)
+    }
+
+    /// Returns the incarnation too.
+    fn parse(name: &str) -> Option<(u64, Fork)> {
+        let mut numbers = name.splitn(3, '-').map(|it| it.parse().ok());
+        Some((numbers.next()??, Fork { generation: numbers.next()??, offset: numbers.next()?? }))
+    }
+}
+
+/// Adds the `latest` fork to the sorted `forks`, and drops those that it implies.
+fn with_fork(forks: &[Fork], latest: Fork) -> Vec<Fork> {
+    let mut forks: Vec<_> = forks.iter().copied().filter(|it| it.offset < latest.offset).collect();
+    forks.push(latest);
+    while forks.len() > FORKS_MAX {
+        let oldest = forks.remove(0);
+        forks[0].offset = forks[0].offset.min(oldest.offset);
+    }
+    forks
+}
+
+fn stale_from(forks: &[Fork], generation: u64) -> Option<u64> {
+    forks.iter().filter(|it| it.generation > generation).map(|it| it.offset).min()
+}
+
+/// What `parse` finds in the names in `dir`, sorted. Blocks.
+fn list<T: Ord>(dir: &Path, parse: impl Fn(&str) -> Option<T>) -> io::Result<Vec<T>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut found = Vec::new();
+    for entry in entries {
+        found.extend(entry?.file_name().to_str().and_then(&parse));
+    }
+    found.sort_unstable();
+    Ok(found)
+}
+
+fn generation_of(dir: &Path) -> io::Result<u64> {
+    Ok(list(dir, parse_generation_file_name)?.pop().unwrap_or(0))
+}
+
+fn partition_dir(data: &Path, id: PartitionId) -> PathBuf {
+    Quarantine::new(data).dir(id).with_file_name("")
+}
+
+/// True unless every partition in the data directory is known to have its latest generation. Blocks.
+pub(super) fn may_be_stale(data: &Path, catalog: &Catalog) -> bool {
+    let Ok(forks) = list(&data.join(DIRECTORY).join(NAME), Fork::parse) else { return true };
+    let latest: HashMap<u64, Fork> = forks.into_iter().collect();
+    catalog.incarnations().into_iter().any(|(id, incarnation)| {
+        latest.get(&incarnation).is_some_and(|fork| {
+            generation_of(&partition_dir(data, id)).unwrap_or(0) < fork.generation
+        })
+    })
+}
+
+impl Store {
+    /// Reads the forks, and deletes those of partitions that no longer exist. Blocks.
+    pub(super) fn load_forks(&self) -> io::Result<()> {
+        let lives: HashMap<_, _> =
+            self.lives().into_iter().map(|life| (life.incarnation(), life)).collect();
+        let (dir, mut has_obsolete) = (self.dir.join(NAME), false);
+        for (incarnation, fork) in list(&dir, Fork::parse)? {
+            match lives.get(&incarnation) {
+                Some(life) => self.with_track(*life, |track| track.forks.push(fork)),
+                None => has_obsolete = true,
+            }
+        }
+        if has_obsolete {
+            durable::remove_matching(&dir, |name| {
+                Fork::parse(name).is_some_and(|(incarnation, _)| !lives.contains_key(&incarnation))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// The offset from which the partition's directory may hold abandoned batches, if it has missed a fork.
+    pub(super) async fn stale_from(&self, life: Life) -> io::Result<Option<u64>> {
+        let forks = self.with_track(life, |track| track.forks.clone());
+        if forks.is_empty() {
+            return Ok(None);
+        }
+        Ok(stale_from(&forks, self.generation(life).await?))
+    }
+
+    /// Declares every copy of the partition's directory stale from `offset` on, including the current one.
+    pub(super) async fn begin_fork(&self, life: Life, offset: u64) -> io::Result<()> {
+        let generation = self.generation(life).await?.max(self.latest_generation(life));
+        self.record_fork(life, Fork { generation: generation.saturating_add(1), offset }).await
+    }
+
+    /// Marks the partition's directory as the current one.
+    pub(super) async fn finish_fork(&self, life: Life) -> io::Result<()> {
+        let (dir, latest) = (self.partition_dir(life), self.latest_generation(life));
+        let mark = move || {
+            let path = |generation| dir.join(generation_file_name(generation));
+            Ok(match list(&dir, parse_generation_file_name)?.pop() {
+                Some(earlier) => durable::rename(&path(earlier), &path(latest)),
+                None => durable::create_marker(&path(latest), ""),
+            }?)
+        };
+        blocking(mark).await.map_err(failed(life))
+    }
+
+    /// Moves each partition's latest fork down to its `end`, because the entries above that may be
+    /// abandoned. A stale directory can hold their batches even if the current one has nothing to truncate.
+    pub(super) async fn lower_forks(&self, end: impl Fn(&Track) -> u64) -> io::Result<()> {
+        let lower = |(life, track): (&Life, &Track)| {
+            let (latest, offset) = (*track.forks.last()?, end(track));
+            (offset < latest.offset).then_some((*life, Fork { offset, ..latest }))
+        };
+        let lowered: Vec<_> = self.state().tracks.iter().filter_map(lower).collect();
+        for (life, fork) in lowered {
+            self.record_fork(life, fork).await?;
+        }
+        Ok(())
+    }
+
+    async fn record_fork(&self, life: Life, fork: Fork) -> io::Result<()> {
+        let (dir, old) = (self.dir.join(NAME), self.with_track(life, |it| it.forks.clone()));
+        let store = move || {
+            let new = with_fork(&old, fork);
+            let path = |fork: &Fork| dir.join(fork.file_name(life.incarnation()));
+            durable::create_dirs(&dir)?;
+            for added in new.iter().filter(|it| !old.contains(it)) {
+                durable::create_marker(&path(added), "")?;
+            }
+            for implied in old.iter().filter(|it| !new.contains(it)) {
+                durable::remove(&path(implied))?;
+            }
+            Ok(new)
+        };
+        let forks = blocking(store).await.map_err(failed(life))?;
+        self.with_track(life, |track| track.forks = forks);
+        Ok(())
+    }
+
+    fn latest_generation(&self, life: Life) -> u64 {
+        self.with_track(life, |track| track.forks.last().map_or(0, |it| it.generation))
+    }
+
+    /// The generation of the partition's directory.
+    async fn generation(&self, life: Life) -> io::Result<u64> {
+        let dir = self.partition_dir(life);
+        blocking(move || generation_of(&dir)).await.map_err(failed(life))
+    }
+
+    fn partition_dir(&self, life: Life) -> PathBuf {
+        partition_dir(self.dir.parent().unwrap_or(&self.dir), life.id())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_file_names_stay_readable() {
+        let fork = Fork { generation: 2, offset: 100 };
+        assert_eq!((&*fork.file_name(7), Fork::parse("7-2-100")), ("7-2-100", Some((7, fork))));
+        assert_eq!([Fork::parse("7-2"), Fork::parse("7-2-100-1")], [None, None]);
+        assert_eq!(generation_file_name(2), "00000000000000000002.generation");
+        assert_eq!(parse_generation_file_name("00000000000000000002.generation"), Some(2));
+    }
+
+    #[test]
+    fn merging_forks_never_raises_a_stale_offset() {
+        let (mut all, mut kept) = (Vec::new(), Vec::new());
+        for (generation, offset) in (1..).zip((10..30).chain([25, 40, 5, 6])) {
+            all.push(Fork { generation, offset });
+            kept = with_fork(&kept, Fork { generation, offset });
+            assert!(kept.len() <= FORKS_MAX);
+            for earlier in 0..generation {
+                assert!(stale_from(&kept, earlier).unwrap() <= stale_from(&all, earlier).unwrap());
+            }
+            assert_eq!(stale_from(&kept, generation - 1), Some(offset));
+            assert_eq!(stale_from(&kept, generation), None);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Asks the peers at startup which batches are committed.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use openraft::EntryPayload;
+
+use super::{Store, whole_batches};
+use crate::entry::{Batch, Life};
+use crate::net::peers::{Query, Response};
+
+/// Part of the error of a node that waits for a peer. The node refuses requests with that error, by
+/// which other nodes recognise its state, so the text must not change.
+pub(super) const WAITING: &str = "waiting for another node to confirm its history";
+
+/// Why no peer has supplied a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unanswered {
+    /// One that is down or behind may supply it later.
+    ForNow,
+    /// Waiting would not help.
+    ForGood,
+}
+
+/// The other members, during one startup.
+pub(super) struct Witnesses<'s> {
+    store: &'s Store,
+    /// The peers whose request has failed are not asked again. True if one is [`WAITING`] too.
+    failed: BTreeMap<u64, bool>,
+    /// The last response, which usually covers the next request too.
+    fetched: Vec<Batch>,
+}
+
+impl<'s> Witnesses<'s> {
+    /// Takes the peers' addresses from the last membership in the log.
+    pub(super) fn new(store: &'s Store) -> Self {
+        let state = store.state();
+        let logged = state.slots.values().rev().find_map(|slot| match &slot.entry.payload {
+            EntryPayload::Membership(members) => Some(members),
+            _ => None,
+        });
+        let members = logged.unwrap_or(state.applied.last_membership.membership());
+        let addresses = members.nodes().map(|(id, it)| (*id, &it.peer)).collect();
+        store.peers.update((state.own.cluster.unwrap_or_default(), state.own.id), &addresses);
+        Witnesses { store, failed: BTreeMap::new(), fetched: Vec::new() }
+    }
+
+    /// The committed batch that holds `offset`.
+    pub(super) async fn committed(&mut self, life: Life, offset: u64) -> Result<Batch, Unanswered> {
+        let holds = |it: &&Batch| it.life == life && (it.base..it.end.offset).contains(&offset);
+        if let Some(batch) = self.fetched.iter().find(holds) {
+            return Ok(batch.clone());
+        }
+        let (mut ids, mut is_behind, mut is_deleted) = (self.store.peers.ids(), false, false);
+        ids.retain(|id| !self.failed.contains_key(id));
+        for id in ids {
+            match self.store.peers.query(id, &Query::Committed(life, offset)).await {
+                Ok((Response::Batches(bytes), _)) => {
+                    let batches = whole_batches(bytes).map(|(it, _)| Batch::new(life, &it));
+                    self.fetched = batches.collect();
+                    if let Some(batch) = self.fetched.iter().find(holds) {
+                        return Ok(batch.clone());
+                    }
+                }
+                Ok((Response::Deleted, _)) => is_deleted = true,
+                Ok((Response::Damaged, _)) => {}
+                Ok(_) => is_behind = true,
+                Err(error) => {
+                    let is_refusal = error.kind() == io::ErrorKind::PermissionDenied;
+                    self.failed.insert(id, is_refusal && error.to_string().contains(WAITING));
+                }
+            }
+        }
+        let is_down = self.failed.values().any(|is_waiting| !is_waiting);
+        // If other nodes wait too, there may be no leader from which a peer could catch up.
+        let may_catch_up = is_behind && self.failed.is_empty();
+        match !is_deleted && (is_down || may_catch_up) {
+            true => Err(Unanswered::ForNow),
+            false => Err(Unanswered::ForGood),
+        }
+    }
+}
+
+impl Drop for Witnesses<'_> {
+    /// The running node sets the peers from openraft's membership.
+    fn drop(&mut self) {
+        self.store.peers.update(Default::default(), &BTreeMap::new());
+    }
+}
