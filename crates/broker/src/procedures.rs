@@ -168,14 +168,14 @@ pub fn hand_over(
     })
 }
 
-/// An engine that opens every partition and serves nobody.
+/// An engine that opens every partition, serves nobody and deletes nothing.
 fn builder(config: &Config) -> EngineBuilder {
     if config.raise_soft_limits {
         raise_soft_limits();
     }
     let mut resources = Resources::detect();
     resources.open_files -= DESCRIPTORS.min(resources.open_files / 4);
-    config.builder(resources).grow_cache(false).open_lazily(false)
+    config.builder(resources).one_off().grow_cache(false).open_lazily(false)
 }
 
 /// Sets up the store and runs `work`, both as the owner of `path`.

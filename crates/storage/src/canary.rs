@@ -53,6 +53,8 @@ pub enum Canary {
     OneSlot,
     /// Recovery stores its evidence after it has changed the log.
     LateEvidence,
+    /// A one-off command, a backup or a fenced directory may delete.
+    UnprovenDeletion,
 }
 
 #[cfg(feature = "canary")]

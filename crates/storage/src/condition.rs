@@ -1,4 +1,15 @@
 //! A partition's condition, and the table of what each condition allows.
+//!
+//! The table follows four rules, from which `tests` derives every cell:
+//!
+//! 1. Delete only when the policy, the consumer offsets and the ownership are known to be current. A backup
+//!    assigns no offset until it has been compared with its bucket. `tier::permit` applies this rule.
+//! 2. A log proves its history: it is not ready while it may lack messages or hold those of another history.
+//! 3. What is unproven is kept: no loss is accepted while another copy may have the messages.
+//! 4. A result is complete, or fails: a backup or a hand-over needs all that the log should hold.
+
+#[cfg(test)]
+mod tests;
 
 use std::cell::Cell;
 use std::fmt;
@@ -40,11 +51,22 @@ pub enum Condition {
          if a newer release wrote it"
     )]
     OffsetsUnread,
+    /// It is part of a tiered directory's backup, and no take-over has compared it with the bucket.
+    #[error(
+        "this directory is a backup, and accepts no sends until it has been compared with its bucket; \
+         stop the broker and run it with --take-over and --tier, and if the bucket is lost, with \
+         --keep-local and an empty one"
+    )]
+    RestoredBackup,
     /// The bucket holds other messages at its offsets.
     #[error("the bucket holds other messages; stop the broker and run it with --take-over")]
     Diverged,
-    /// The bucket holds the offsets that it would assign next.
-    #[error("the bucket holds later messages; stop the broker and run it with --take-over")]
+    /// The bucket holds the offsets that it would assign next, or it is part of an outdated directory and
+    /// could not be compared in time.
+    #[error(
+        "the bucket holds later messages, or cannot be compared with this outdated directory; stop \
+         the broker and run it with --take-over"
+    )]
     BehindBucket,
     /// A write or a sync has failed.
     #[error(
@@ -88,7 +110,8 @@ pub enum Operation {
     ConfirmLoss,
     /// Record that a loss is accepted.
     AcceptLoss,
-    /// Delete the oldest segments.
+    /// Delete segments or objects. A start that the cluster or the bucket has recorded is applied even
+    /// if the log is not known to match the bucket.
     Trim,
     /// Read the bucket's manifest, upload, evict and repair.
     Maintain,
@@ -98,6 +121,8 @@ pub enum Operation {
     HandOver,
     /// Report the node as ready.
     Ready,
+    /// Apply the retention policy. A pass that may not proceed deletes nothing.
+    Retain,
 }
 
 /// The event that ends a wait. None needs an operator.
@@ -137,32 +162,34 @@ impl Condition {
     #[rustfmt::skip]
     pub const ALL: &[Condition] = &[
         Self::Serving, Self::NoStore, Self::Reconciling, Self::Starting, Self::Refilling,
-        Self::Stopping, Self::Closed, Self::OffsetsUnread, Self::Diverged, Self::BehindBucket,
-        Self::Poisoned, Self::JournalLost, Self::DirectoryLost, Self::FilesRemoved,
+        Self::Stopping, Self::Closed, Self::OffsetsUnread, Self::RestoredBackup, Self::Diverged,
+        Self::BehindBucket, Self::Poisoned, Self::JournalLost, Self::DirectoryLost,
+        Self::FilesRemoved,
     ];
 
     #[rustfmt::skip]
-    fn row(self) -> ([Verdict; Operation::Ready as usize + 1], Remedy) {
+    fn row(self) -> ([Verdict; Operation::Retain as usize + 1], Remedy) {
         use Remedy::{Operator, Reopen, Retry};
         let (ok, no) = (Verdict::Proceed, Verdict::Fail(self));
         let (read, next) = (Verdict::Wait(Event::BucketRead), Verdict::Wait(Event::Replaced));
         match self {
-            //                                       Long Confirm Accept     Main-        Hand
-            //                     Append Poll Fetch Read Loss    Loss  Trim tain  Backup Over  Ready
-            Self::Serving       => ([ok,   ok,  ok,   ok,  ok,    ok,   ok,  ok,   ok,    ok,   ok],   Retry),
-            Self::NoStore       => ([ok,   ok,  no,   ok,  ok,    ok,   ok,  ok,   ok,    no,   ok],   Operator),
-            Self::Reconciling   => ([ok,   ok,  ok,   ok,  read,  read, ok,  ok,   ok,    read, ok],   Retry),
-            Self::Starting      => ([read, ok,  ok,   ok,  read,  read, ok,  ok,   ok,    read, ok],   Retry),
-            Self::Refilling     => ([ok,   ok,  ok,   ok,  ok,    ok,   ok,  ok,   ok,    no,   no],   Retry),
-            Self::Stopping      => ([ok,   ok,  no,   no,  no,    no,   ok,  no,   ok,    next, next], Reopen),
-            Self::Closed        => ([no,   no,  no,   no,  no,    no,   no,  no,   no,    next, next], Reopen),
-            Self::OffsetsUnread => ([no,   ok,  ok,   ok,  ok,    ok,   ok,  ok,   no,    no,   no],   Retry),
-            Self::Diverged      => ([ok,   ok,  ok,   ok,  ok,    no,   ok,  ok,   ok,    no,   no],   Operator),
-            Self::BehindBucket  => ([no,   ok,  ok,   ok,  ok,    no,   ok,  ok,   ok,    no,   no],   Operator),
-            Self::Poisoned      => ([no,   ok,  ok,   ok,  ok,    no,   no,  no,   ok,    no,   no],   Reopen),
-            Self::JournalLost   => ([no,   ok,  ok,   ok,  ok,    ok,   no,  no,   ok,    no,   no],   Operator),
-            Self::DirectoryLost => ([no,   ok,  ok,   ok,  ok,    ok,   no,  no,   no,    no,   no],   Operator),
-            Self::FilesRemoved  => ([no,   ok,  ok,   ok,  no,    no,   no,  no,   no,    no,   no],   Operator),
+            //                                          Long Confirm Accept       Main-        Hand
+            //                        Append Poll Fetch Read Loss    Loss   Trim  tain  Backup Over  Ready Retain
+            Self::Serving        => ([ok,    ok,  ok,   ok,  ok,     ok,    ok,   ok,   ok,    ok,   ok,   ok],   Retry),
+            Self::NoStore        => ([ok,    ok,  no,   ok,  ok,     ok,    ok,   ok,   ok,    no,   ok,   ok],   Operator),
+            Self::Reconciling    => ([ok,    ok,  ok,   ok,  read,   read,  ok,   ok,   ok,    read, ok,   read], Retry),
+            Self::Starting       => ([read,  ok,  ok,   ok,  read,   read,  read, ok,   ok,    read, no,   read], Retry),
+            Self::Refilling      => ([ok,    ok,  ok,   ok,  ok,     ok,    ok,   ok,   no,    no,   no,   ok],   Retry),
+            Self::Stopping       => ([ok,    ok,  no,   no,  no,     no,    ok,   no,   ok,    next, next, ok],   Reopen),
+            Self::Closed         => ([no,    no,  no,   no,  no,     no,    no,   no,   no,    next, next, no],   Reopen),
+            Self::OffsetsUnread  => ([no,    ok,  ok,   ok,  ok,     ok,    ok,   ok,   no,    no,   no,   no],   Retry),
+            Self::RestoredBackup => ([no,    ok,  ok,   ok,  ok,     no,    no,   ok,   ok,    no,   no,   no],   Operator),
+            Self::Diverged       => ([ok,    ok,  ok,   ok,  ok,     no,    no,   ok,   ok,    no,   no,   no],   Operator),
+            Self::BehindBucket   => ([no,    ok,  ok,   ok,  ok,     no,    no,   ok,   ok,    no,   no,   no],   Operator),
+            Self::Poisoned       => ([no,    ok,  ok,   ok,  ok,     no,    no,   no,   ok,    no,   no,   no],   Reopen),
+            Self::JournalLost    => ([no,    ok,  ok,   ok,  ok,     ok,    no,   no,   ok,    no,   no,   no],   Operator),
+            Self::DirectoryLost  => ([no,    ok,  ok,   ok,  ok,     ok,    no,   no,   no,    no,   no,   no],   Operator),
+            Self::FilesRemoved   => ([no,    ok,  ok,   ok,  no,     no,    no,   no,   no,    no,   no,   no],   Operator),
         }
     }
 
@@ -258,6 +285,15 @@ impl Status {
         match self.verdict(operation) {
             Verdict::Proceed | Verdict::Wait(_) => Ok(()),
             Verdict::Fail(condition) => Err(condition),
+        }
+    }
+
+    /// Ends once `operation` no longer has to wait, or the partition has stopped reading its bucket.
+    pub(crate) async fn decided(&self, operation: Operation) {
+        while matches!(self.verdict(operation), Verdict::Wait(_))
+            && self.allows(Operation::Maintain)
+        {
+            self.changed.wait().await;
         }
     }
 

@@ -346,6 +346,12 @@ pub enum TrimError {
     /// A backup is copying the partition. Nothing was removed.
     #[display("{}", LogError::BackupRunning)]
     BackupRunning,
+    /// The directory is a backup or is fenced, or the partition differs from its bucket. Nothing was removed.
+    #[display(
+        "nothing was deleted, because the bucket may be ahead of this directory; stop the broker and \
+         run it with --take-over"
+    )]
+    NotCurrent,
 }
 
 impl std::error::Error for TrimError {
@@ -353,7 +359,7 @@ impl std::error::Error for TrimError {
         match self {
             TrimError::Manifest(error) | TrimError::Remove { error, .. } => Some(error),
             TrimError::Poisoned(fault) => Some(&fault.error),
-            TrimError::Closed | TrimError::BackupRunning => None,
+            TrimError::Closed | TrimError::BackupRunning | TrimError::NotCurrent => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
-use corelog_storage::{OnGap, OpenReport, Ownership};
+use corelog_storage::{OnGap, OpenReport};
 
 use crate::api::context::ShardContext;
 use crate::api::control::Control;
@@ -26,9 +26,9 @@ use crate::lifecycle::journals::Journals;
 use crate::lifecycle::opening::{Opened, Rules};
 use crate::lifecycle::progress::{Listener, Meter, OpenProgress};
 use crate::lifecycle::reconcile::{Startup, Works};
-use crate::lifecycle::tier::keeper::{Keeper, discard, saved};
-use crate::lifecycle::tier::restore;
+use crate::lifecycle::tier::keeper::{Keeper, discard};
 use crate::lifecycle::tier::settings::Tier;
+use crate::lifecycle::tier::{restore, restrictions};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
@@ -69,6 +69,7 @@ pub struct EngineBuilder {
     journal_above: Option<usize>,
     tier: Option<Tier>,
     is_tier_paused: bool,
+    is_one_off: bool,
     rules: Rules,
 }
 
@@ -135,6 +136,7 @@ impl EngineBuilder {
             journal_above: None,
             tier: None,
             is_tier_paused: false,
+            is_one_off: false,
             rules: Rules::default(),
         }
     }
@@ -290,6 +292,13 @@ impl EngineBuilder {
     #[doc(hidden)]
     pub fn pause_tier(mut self) -> Self {
         self.is_tier_paused = true;
+        self.one_off()
+    }
+
+    /// Declares that the engine runs for one command, so it applies no retention and deletes no objects.
+    #[doc(hidden)]
+    pub fn one_off(mut self) -> Self {
+        self.is_one_off = true;
         self
     }
 
@@ -349,7 +358,7 @@ impl EngineBuilder {
             self.polling = Polling::default();
         }
         let journal = self.journal_settings(&resources, count)?;
-        let (role, ownership) = self.role(&resources, count)?;
+        let role = self.role(&resources, count)?;
         let dir = DataDir::create(&self.path).map_err(OpenError::Directory)?;
         refuse_incomplete(&dir)?;
         restore::refuse_incomplete(&dir)?;
@@ -366,7 +375,7 @@ impl EngineBuilder {
         let (shards, seats) = Shards::timed(count, &self.limits.shard(), ticks);
         let doors: Arc<[Door<ShardContext>]> = (0..count).map(|_| Door::default()).collect();
         let panics = Arc::new(Panics::default());
-        let coordinator = role.coordinator.clone();
+        let (coordinator, ownership) = (role.coordinator.clone(), Arc::clone(&role.ownership));
         let main = shard_main::main(seats, Arc::clone(&doors), &self.limits, role, &panics);
         let options = self.options(&dir, floor_us, &shards, &doors, &panics, &events);
         let runtime = ShardThreads::start(options, main)?;
@@ -378,11 +387,8 @@ impl EngineBuilder {
         let catalog = CatalogKeeper::open(&dir.catalog(), self.limits.groups(), &events)?;
         discard::expire_unless_about(&dir, catalog.model().claim())
             .map_err(OpenError::Directory)?;
-        if (self.tier.is_some() || self.is_tier_paused)
-            && let Some(saved) = saved::load(&dir)
-        {
-            catalog.protect_if_behind(&saved.catalog);
-        }
+        let knows_tier = self.tier.is_some() || self.is_tier_paused;
+        restrictions::load(&dir, &catalog, knows_tier, &ownership.restrictions);
         let journals = Journals::recover(
             dir.clone(),
             shards.clone(),
@@ -461,23 +467,21 @@ impl EngineBuilder {
         Ok(engine)
     }
 
-    fn role(
-        &self,
-        resources: &Resources,
-        shards: usize,
-    ) -> Result<(Role, Arc<Ownership>), InvalidLimit> {
+    fn role(&self, resources: &Resources, shards: usize) -> Result<Role, InvalidLimit> {
         if self.tier.is_some() && self.replica {
             let allowed = "either `tier` or `replica`".to_owned();
             return Err(InvalidLimit { option: "replica", value: 1, allowed });
         }
-        let ownership = Arc::default();
         let is_replica = self.replica || self.rules.state_machine;
         let mut role = Role { is_replica, sync_interval: self.sync_interval, ..Role::default() };
         if let Some(tier) = &self.tier {
             let config = tier.config(resources.memory_bytes, shards)?;
-            role.tier = Some((Arc::clone(&tier.store), Arc::clone(&ownership), config));
+            role.tier = Some((Arc::clone(&tier.store), config));
         }
-        Ok((role, ownership))
+        if self.is_one_off {
+            role.ownership.restrictions.set_one_off();
+        }
+        Ok(role)
     }
 
     /// The shard count, and the number of usable CPUs.

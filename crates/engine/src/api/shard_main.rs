@@ -23,7 +23,8 @@ pub(crate) struct Role {
     pub(crate) is_replica: bool,
     pub(crate) sync_interval: Option<Duration>,
     pub(crate) coordinator: CoordinatorSlot,
-    pub(crate) tier: Option<(Arc<dyn ObjectStore + Send + Sync>, Arc<Ownership>, TierConfig)>,
+    pub(crate) tier: Option<(Arc<dyn ObjectStore + Send + Sync>, TierConfig)>,
+    pub(crate) ownership: Arc<Ownership>,
 }
 
 /// The main function of all shards: shard `n` takes seat `n` and the door `n`.
@@ -70,8 +71,9 @@ async fn live(
     if role.is_replica {
         shard.open_as_replicas();
     }
-    if let Some((store, ownership, config)) = role.tier {
-        shard.use_tier(store, ownership, config);
+    match role.tier {
+        Some((store, config)) => shard.use_tier(store, role.ownership, config),
+        None => shard.use_ownership(role.ownership),
     }
     let guests = Guests::default();
     let context = shard.context(&limits.client());

@@ -77,10 +77,11 @@ impl TierView {
 impl CatalogKeeper {
     /// If this catalog is behind `saved`, suspends retention and reserves the ids that only `saved` has, so
     /// that a rebuild loses nothing. Both last for this run. Call it before any partition opens.
-    pub(crate) fn protect_if_behind(&self, saved: &RemoteCatalog) {
+    /// Returns whether it is behind.
+    pub(crate) fn protect_if_behind(&self, saved: &RemoteCatalog) -> bool {
         let mut model = self.model.write().unwrap_or_else(PoisonError::into_inner);
         if !TierView::of(&model).is_behind(saved, true) {
-            return;
+            return false;
         }
         for p in &saved.partitions {
             let id = PartitionId::new(p.stream, p.topic, p.partition);
@@ -91,6 +92,7 @@ impl CatalogKeeper {
                 topic.suspended = Some(Arc::new(topic.record.options.without_retention()));
             }
         }
+        true
     }
 
     /// Makes every deletion leave a tombstone for the bucket.

@@ -153,6 +153,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
         self.state.shared.use_coordinator(slot);
     }
 
+    /// See [`Shared::use_ownership`].
+    pub fn use_ownership(&self, ownership: Arc<Ownership>) {
+        self.state.shared.use_ownership(ownership);
+    }
+
     /// See [`Shared::use_tier`].
     pub fn use_tier(
         &self,

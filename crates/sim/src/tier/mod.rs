@@ -1,5 +1,5 @@
 //! The tier scenario: one partition and a faulty object store, with crashes at any step, and restores
-//! while the former owner keeps running.
+//! while the former owner keeps running. Each seed ends with a run that must delete nothing.
 //!
 //! | file | job |
 //! | --- | --- |
@@ -25,7 +25,7 @@ use corelog_io::{Clock, IoOp};
 use crate::params::one_of;
 use crate::run::text;
 use crate::{Failure, Probe, Report, Scenario};
-use node::Node;
+use node::{Mode, Node};
 use world::World;
 
 /// Task polls after which a process without faults counts as stuck.
@@ -81,9 +81,24 @@ fn restarts(world: &World, rng: &mut Rng) -> Checked {
         if restored.ledger.durable.get() != end {
             return Err(format!("restored up to {} of {end}", restored.ledger.durable.get()));
         }
-        restored.read_all(rng).await
+        restored.read_all(rng).await?;
+        // This leaves uploads, evictions and garbage for the next run.
+        restored.work(rng, 12, false).await
     };
-    world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))
+    world.sim.run_until_halt(STEPS_MAX, last).unwrap_or(Err("the last process is stuck".into()))?;
+    world.crash(rng.chance(1, 2), rng.next_u64())?;
+    let checked = world.sim.run_until_halt(STEPS_MAX, without_permit(world, rng));
+    checked.ok_or("a process that may not delete is stuck")?
+}
+
+/// Runs a node that is not known to be current, or serves a one-off command.
+async fn without_permit(world: &World, rng: &mut Rng) -> Checked {
+    let mode = one_of(rng, &[Mode::OneOff, Mode::Backup, Mode::Fenced, Mode::StaleCopy]);
+    // Without its store, a stale copy cannot be told from the owner.
+    if mode != Mode::StaleCopy {
+        world.set_store_faults(one_of(rng, &[0, 10, 100]), rng.fork());
+    }
+    Node::start_as(world, world.owner(), mode).await?.check_deletes_nothing(mode).await
 }
 
 /// Starts a node without faults, and waits until it has nothing left to do.

@@ -10,11 +10,11 @@ use corelog_format::{BatchBuilder, Message};
 use corelog_io::sim::Rng;
 use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_shard::{
-    Client, ClientLimits, CopyOut, PartitionId, PollError, Shard, ShardLimits, Shards,
+    Client, ClientLimits, CopyOut, Follow, PartitionId, PollError, Shard, ShardLimits, Shards,
 };
 use corelog_storage::{
-    Ack, Bucket, From, LogConfig, Ownership, Place, PollError as Failed, PollQuery, SharedLimits,
-    TierStats,
+    Ack, Bucket, From, LogConfig, Ownership, Place, PollError as Failed, PollQuery, Retention,
+    SharedLimits, TierStats,
 };
 
 use super::ledger::Ledger;
@@ -24,6 +24,18 @@ use crate::params::one_of;
 use crate::{Probe, features};
 
 const ID: PartitionId = PartitionId::new(0, 0, 0);
+
+/// How a node is started. Only a service may delete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Service,
+    OneOff,
+    Backup,
+    /// It was fenced in an earlier run.
+    Fenced,
+    /// Only the bucket shows that it is outdated.
+    StaleCopy,
+}
 
 pub(super) struct Node<'a> {
     world: &'a World,
@@ -40,8 +52,26 @@ pub(super) struct Node<'a> {
 
 impl<'a> Node<'a> {
     pub(super) async fn start(world: &'a World, ledger: Rc<Ledger>) -> Checked<Self> {
-        world.note(&format!("node {} starts", ledger.number));
+        Self::start_as(world, ledger, Mode::Service).await
+    }
+
+    pub(super) async fn start_as(
+        world: &'a World,
+        ledger: Rc<Ledger>,
+        mode: Mode,
+    ) -> Checked<Self> {
+        world.note(&format!("node {} starts as {mode:?}", ledger.number));
         let (platform, ownership) = (world.sim.platform(), Arc::<Ownership>::default());
+        let mut owner = ledger.owner.get();
+        match mode {
+            Mode::Service | Mode::StaleCopy => {}
+            Mode::OneOff => ownership.restrictions.set_one_off(),
+            Mode::Backup => ownership.restrictions.set_backup(),
+            Mode::Fenced => ownership.restrictions.set_superseded(),
+        }
+        if !matches!(mode, Mode::Service | Mode::OneOff) {
+            owner.sequence = 0;
+        }
         let (shards, seats) = Shards::new(1, &ShardLimits::default());
         for seat in seats {
             let shard = Shard::new(seat, platform.clone(), CopyOut, SharedLimits::default());
@@ -49,8 +79,7 @@ impl<'a> Node<'a> {
             platform.spawn().spawn(shard.run());
         }
         let owned = Rc::clone(&ledger);
-        let bucket =
-            Bucket::new(world.store.shared(), Arc::clone(&ownership), ledger.owner.get(), 0);
+        let bucket = Bucket::new(world.store.shared(), Arc::clone(&ownership), owner, 0);
         features::claim(&world.sim, bucket, INCARNATION, move |owner| owned.owner.set(owner));
         let place = Place {
             root: "/".into(),
@@ -243,6 +272,23 @@ impl<'a> Node<'a> {
             if from == From::Offset(first) { Probe::RemoteRead } else { Probe::RemoteTimePoll };
         is_remote.then(|| self.world.hit(probe));
         Ok(records.next_offset())
+    }
+
+    /// Runs with a policy that releases every segment. Nothing may be deleted, and a backup accepts no send.
+    pub(super) async fn check_deletes_nothing(&self, mode: Mode) -> Checked {
+        let before = self.bounds().await?;
+        let retention = Retention { expiry: Some(Duration::from_micros(1)), sealed_bytes: Some(0) };
+        let follow = Follow { retention, ..Follow::default() };
+        self.shards.follow(ID, follow).map_err(|error| error.to_string())?;
+        self.world.sim.clock().sleep(Duration::from_secs(8)).await;
+        if mode == Mode::Backup {
+            self.append(before.1, 1).await?;
+        }
+        let (after, stats) = (self.bounds().await, self.stats().await?);
+        if after != Ok(before) || stats.deleted_objects + stats.evicted_segments > 0 {
+            return Err(format!("{mode:?} changed {before:?} without proof: {after:?}, {stats:?}"));
+        }
+        Ok(())
     }
 
     pub(super) async fn read_all(&self, rng: &mut Rng) -> Checked {

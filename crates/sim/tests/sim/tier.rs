@@ -21,6 +21,7 @@ fn planted_bugs_are_caught_and_their_seeds_replay() {
     for (canary, symptoms) in [
         (Canary::EarlyEviction, &["evicted up to", "bad segment", "failed"][..]),
         (Canary::IgnoredGeneration, &["overwrote"]),
+        (Canary::UnprovenDeletion, &["without proof"]),
         (Canary::TrustedRead, &["is_damaged: true"]),
         (Canary::UncheckedEviction, &["not settled", "not repaired", "is damaged"]),
         (Canary::UnsyncedRepair, &["without damage", "is damaged"]),

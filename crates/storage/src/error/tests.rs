@@ -169,13 +169,15 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
         | TrimError::Remove { .. }
         | TrimError::Poisoned(_)
         | TrimError::Closed
-        | TrimError::BackupRunning => {}
+        | TrimError::BackupRunning
+        | TrimError::NotCurrent => {}
     };
     vec![
         (TrimError::Manifest(io_error()), IO),
         (TrimError::Remove { start: 42, error: io_error() }, &["begins at 42", PATH, "byte 8192"]),
         (TrimError::Poisoned(fault()), FAULT),
         (TrimError::Closed, NOWHERE),
+        (TrimError::NotCurrent, &["--take-over"]),
         (TrimError::BackupRunning, &["backup", "retry"]),
     ]
 }

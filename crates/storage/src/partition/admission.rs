@@ -41,7 +41,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
     }
 
     /// The error of `condition`, with the I/O error that caused it.
-    fn refusal(&self, condition: Condition) -> AppendError {
+    pub(super) fn refusal(&self, condition: Condition) -> AppendError {
         use Condition::*;
         let detailed = match condition {
             Stopping | Closed => Some(AppendError::Closed),
@@ -50,7 +50,7 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 self.appender.borrow().fault().cloned().map(AppendError::Poisoned)
             }
             Serving | NoStore | Reconciling | Starting | Refilling | Diverged | BehindBucket
-            | FilesRemoved => None,
+            | RestoredBackup | FilesRemoved => None,
         };
         detailed.unwrap_or(AppendError::OutOfService(condition))
     }
@@ -62,6 +62,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         }
         self.delayed.borrow_mut().push_back(request);
         self.admit_delayed();
+        if let Some(tiering) = self.tiering.as_ref().filter(|_| !self.delayed.borrow().is_empty()) {
+            tiering.expedite_probe();
+        }
     }
 
     /// Submits or refuses the delayed requests, up to the first that has to wait.

@@ -14,6 +14,7 @@ use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::consumer_key::ConsumerKey;
 use crate::consumers::StoresOffsets;
+use crate::tier::permit::Reason;
 
 pub(super) type Task = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -27,7 +28,7 @@ pub(super) trait Host {
     fn seal(self: Rc<Self>, age: Duration) -> Task;
     /// Stores the durable mark.
     fn checkpoint(self: Rc<Self>) -> Task;
-    /// Deletes the segments below `start`.
+    /// Deletes the segments below `start`, which the bucket has recorded.
     fn trim(self: Rc<Self>, start: u64) -> Task;
     /// Applies a `start` that the manifest has recorded.
     fn raise_start(&self, start: u64);
@@ -59,7 +60,7 @@ impl<P: Platform, A: Answer> Host for Inner<P, A> {
     }
 
     fn trim(self: Rc<Self>, start: u64) -> Task {
-        Box::pin(then(Partition { inner: self }.trim(start), drop))
+        Box::pin(then(Partition { inner: self }.begin_trim(start, Reason::Recorded), drop))
     }
 
     fn raise_start(&self, start: u64) {

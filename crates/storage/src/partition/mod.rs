@@ -225,7 +225,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let (consumers, must_store) = Consumers::new(found, table, end);
         report.stored_groups = consumers.group_ids();
         let recorded = std::mem::take(&mut start.opened.records.damaged);
+        // A log without consumers has no such file either, so only the copy shows that one is missing.
+        let copy = start.opened.records.remote.as_ref();
+        let is_missing = !listed.own && copy.is_some_and(|copy| !copy.offsets.is_empty());
+        let is_lost = is_missing || (damaged && (copy.is_some() || shared.tier().is_some()));
         let inner = Self::assemble(shared, place, config, start, consumers);
+        inner.files.awaits_offsets.set(is_lost && !inner.shared.has_replicas());
         // Lowered offsets must be durable before an append reuses an offset that counts as consumed.
         if !must_store {
             inner.store_offsets_soon();
@@ -310,6 +315,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 marks: Marks::new(opened.marker, opened.fault.is_some()),
                 gaps: Gaps::new(opened.records.gaps),
                 forks: RefCell::new(opened.records.forks),
+                awaits_offsets: Cell::new(false),
                 pin: RefCell::default(),
                 replaced: Cell::new(0),
                 reindexed: RefCell::default(),
@@ -350,6 +356,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         });
         inner.set_condition(condition, condition != Condition::Serving);
         inner.set_condition(Condition::NoStore, start < local_start && inner.tiering.is_none());
+        let is_backup = inner.shared.ownership().restrictions.is_backup();
+        inner.set_condition(Condition::RestoredBackup, is_backup && !inner.shared.has_replicas());
         opened.fault.into_iter().for_each(|error| inner.poison(error));
         let weak = Rc::downgrade(&inner);
         inner.files.dir.on_failure(move |error| {

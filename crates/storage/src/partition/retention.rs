@@ -15,6 +15,7 @@ use crate::error::TrimError;
 use crate::notice::Notice;
 use crate::policy::{Policy, RetentionHold};
 use crate::read::latest_foreign;
+use crate::tier::permit::{Denial, Reason};
 
 /// Most segments that one pass drops: the rest follows with the next.
 const SEGMENTS_A_PASS: usize = 16;
@@ -77,13 +78,20 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 
     /// Drops what `rule` lets go, oldest first, and what a trim does ([`Partition::trim`]): up to 16
     /// segments, none of which holds a message above the lowest offset that a consumer or group
-    /// has stored. The partition's [`Policy`] adds to these rules.
+    /// has stored. The partition's [`Policy`] adds to these rules. Nothing is dropped while the rule,
+    /// the offsets or the ownership of the bucket may be outdated.
     ///
     /// # Errors
     /// As [`Partition::trim`].
     pub async fn retain(&self, rule: Retention) -> Result<Trimmed, TrimError> {
         let policy = self.inner.policy.get();
         if rule.keeps_all() && policy.sealed_bytes.is_none() {
+            return Ok(self.nothing_trimmed());
+        }
+        let reason = Reason::Retention { spares_unread: !policy.ignore_consumers };
+        if self.inner.shared.coordinator().is_none()
+            && matches!(self.inner.files.permit(reason), Err(Denial::Postponed))
+        {
             return Ok(self.nothing_trimmed());
         }
         if let (Some(expiry), true) = (rule.expiry, policy.roll_by_age) {
@@ -101,7 +109,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
                 None => Ok(self.nothing_trimmed()),
             };
         }
-        self.delete(&due, !policy.ignore_consumers).await
+        self.delete(&due, reason).await
     }
 
     /// Where the log would begin after `deletion`; `None` if it releases nothing. Deletes nothing.
@@ -194,16 +202,12 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         offsets.into_iter().take(HOLDERS_MAX).map_while(|stored| hold(&due, stored)).collect()
     }
 
-    /// Deletes `due`. Unless it `spares_unread`, it reports the slowest consumer that it overtakes.
-    async fn delete(
-        &self,
-        due: &[SealedSegment],
-        spares_unread: bool,
-    ) -> Result<Trimmed, TrimError> {
+    /// Deletes `due`. Unless it spares unread messages, it reports the slowest consumer that it overtakes.
+    async fn delete(&self, due: &[SealedSegment], reason: Reason) -> Result<Trimmed, TrimError> {
         let Some(last) = due.last() else { return Ok(self.nothing_trimmed()) };
         let deleted = self.watermarks().start()..last.end_offset;
-        let trimmed = self.begin_trim(last.end_offset, spares_unread).await?;
-        (!spares_unread).then(|| self.report_overtaken(deleted));
+        let trimmed = self.begin_trim(last.end_offset, reason).await?;
+        (!reason.spares_unread() && trimmed.segments > 0).then(|| self.report_overtaken(deleted));
         Ok(trimmed)
     }
 
@@ -222,7 +226,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// As [`Partition::trim`].
     pub async fn delete_segments(&self, count: u32) -> Result<Trimmed, TrimError> {
         let _running = self.inner.trims.begin();
-        self.delete(&self.oldest(count).await, true).await
+        self.delete(&self.oldest(count).await, Reason::Requested { spares_unread: true }).await
     }
 
     async fn oldest(&self, count: u32) -> Vec<SealedSegment> {

@@ -27,6 +27,7 @@ use crate::dir::manifest::Bounds;
 use crate::error::{AppendError, TrimError};
 use crate::notice::Notice;
 use crate::signal::Promise;
+use crate::tier::permit::{Denial, Reason};
 
 /// The result of deleting a log's oldest segments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,20 +51,25 @@ impl<P: Platform, A: Answer> Partition<P, A> {
     /// After [`TrimError::Manifest`] nothing was removed, and the partition goes on. After
     /// [`TrimError::Remove`] the start has moved, and the next opening removes what is left.
     pub fn trim(&self, up_to: u64) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
-        self.begin_trim(up_to, false)
+        // A replica's start is decided by its cluster, whatever the state of its own bucket.
+        let reason = match self.inner.shared.has_replicas() {
+            true => Reason::Recorded,
+            false => Reason::Requested { spares_unread: false },
+        };
+        self.begin_trim(up_to, reason)
     }
 
-    /// With `spares_unread`, it keeps the messages above the lowest stored offset.
+    /// Starts a trim, which deletes only if it gets a permit for `reason`.
     pub(super) fn begin_trim(
         &self,
         up_to: u64,
-        spares_unread: bool,
+        reason: Reason,
     ) -> impl Future<Output = Result<Trimmed, TrimError>> + use<P, A> {
         let (promise, done) = Promise::new();
         let inner = Rc::clone(&self.inner);
         let running = inner.trims.begin();
         self.inner.spawn(async move {
-            promise.give(trim(&inner, up_to, spares_unread).await);
+            promise.give(trim(&inner, up_to, reason).await);
             drop(running);
         });
         async move { done.await.unwrap_or(Err(TrimError::Closed)) }
@@ -73,26 +79,30 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 async fn trim<P: Platform, A: Answer>(
     inner: &Rc<Inner<P, A>>,
     up_to: u64,
-    spares_unread: bool,
+    reason: Reason,
 ) -> Result<Trimmed, TrimError> {
-    let spares = spares_unread && !canary::is(Canary::IgnoredBarrier);
+    if let Reason::Requested { .. } = reason {
+        inner.view.status.decided(Operation::Trim).await;
+    }
+    let spares = reason.spares_unread() && !canary::is(Canary::IgnoredBarrier);
     let read_to = |lowest: Option<u64>| lowest.map_or(u64::MAX, |lowest| lowest.saturating_add(1));
     if spares && first_kept(inner, up_to.min(read_to(inner.consumers.lowest()))).is_some() {
         // A crash must not undo the offsets that release the segments.
         inner.offsets_stored().await;
     }
     let mut taken = inner.files.marks.take().await;
-    match inner.check(Operation::Trim) {
-        Err(AppendError::Poisoned(fault)) => return Err(TrimError::Poisoned(fault)),
-        Err(AppendError::OutOfService(why)) => {
-            return Err(TrimError::Manifest(IoError::other(
-                IoOp::Open,
-                &inner.view.place.dir,
-                why,
-            )));
+    let permit = match inner.files.permit(reason) {
+        Ok(permit) => Some(permit),
+        Err(Denial::Postponed) => None,
+        Err(Denial::NotCurrent) if inner.files.may_maintain() => return Err(TrimError::NotCurrent),
+        Err(Denial::NotCurrent) => return Err(TrimError::Closed),
+        Err(Denial::Unusable(why)) => {
+            return Err(match inner.refusal(why) {
+                AppendError::Poisoned(fault) => TrimError::Poisoned(fault),
+                _ => TrimError::Manifest(IoError::other(IoOp::Open, &inner.view.place.dir, why)),
+            });
         }
-        _ => {}
-    }
+    };
     // A close waits for a trim that has got the marker.
     let marker = &mut taken.as_mut().ok_or(TrimError::Closed)?.marker;
     // A consumer may have stored a lower offset while this waited for the marker.
@@ -100,7 +110,9 @@ async fn trim<P: Platform, A: Answer>(
     let (durable, start) = (inner.appender.borrow().durable(), inner.appender.borrow().start());
     // A segment that is not durable to its end is not sealed, whatever stands behind it.
     let up_to = up_to.min(durable.segment).min(inner.view.visible.get());
-    let Some(first) = first_kept(inner, up_to) else { return Ok(Trimmed { start, segments: 0 }) };
+    let Some((first, permit)) = first_kept(inner, up_to).zip(permit) else {
+        return Ok(Trimmed { start, segments: 0 });
+    };
     if inner.files.is_pinned() {
         return Err(TrimError::BackupRunning);
     }
@@ -122,7 +134,7 @@ async fn trim<P: Platform, A: Answer>(
     inner.view.tally.add(|c| &c.dropped_segments, segments as u64);
     inner.shared.tell(&Notice::Dropped { start: first, segments });
     inner.repairer.get().inspect(|repairer| repairer.forget_removed());
-    let removed = inner.files.unlink(&dropped).await;
+    let removed = inner.files.unlink(&dropped, &permit).await;
     removed.map_err(|error| TrimError::Remove { start: first, error })?;
     Ok(Trimmed { start: first, segments })
 }

@@ -30,7 +30,7 @@ use crate::coordinator::{Coordinator, CoordinatorSlot};
 use crate::notice::{Notice, Observer};
 use crate::segment::index::SparseIndex;
 use crate::stats::{Counters, Counts, Tally};
-use crate::tier::Tier;
+use crate::tier::{Ownership, Tier};
 use cache::Cache;
 use lru::ByLife;
 
@@ -90,6 +90,7 @@ struct Inner<P: Platform> {
     sync_interval: Cell<Option<Duration>>,
     coordinator: RefCell<CoordinatorSlot>,
     tier: OnceCell<Rc<Tier<P>>>,
+    ownership: RefCell<std::sync::Arc<Ownership>>,
     /// Of the partitions that were opened last.
     configs: RefCell<VecDeque<Rc<LogConfig>>>,
 }
@@ -131,6 +132,7 @@ impl<P: Platform> Shared<P> {
             sync_interval: Cell::new(None),
             coordinator: RefCell::default(),
             tier: OnceCell::new(),
+            ownership: RefCell::default(),
             configs: RefCell::default(),
             platform,
             limits,

@@ -1,5 +1,6 @@
 //! The shard's object store.
 
+use std::cell::Ref;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -18,9 +19,19 @@ impl<P: Platform> Shared<P> {
         ownership: Arc<Ownership>,
         config: TierConfig,
     ) {
+        self.use_ownership(Arc::clone(&ownership));
         self.inner
             .tier
             .get_or_init(|| Tier::start(self.platform().clone(), store, ownership, config));
+    }
+
+    /// Applies the restrictions of `ownership`, even without a store. Call it before opening any partition.
+    pub fn use_ownership(&self, ownership: Arc<Ownership>) {
+        self.inner.ownership.replace(ownership);
+    }
+
+    pub(crate) fn ownership(&self) -> Ref<'_, Arc<Ownership>> {
+        self.inner.ownership.borrow()
     }
 
     /// `None` without an object store.

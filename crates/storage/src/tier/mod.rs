@@ -3,6 +3,7 @@
 //! | file | job |
 //! | --- | --- |
 //! | `owner`, `takeover` | who may write: the bucket's catalog, and a restore's claims |
+//! | `permit` | who may delete |
 //! | `schedule` | which partition works next |
 //! | `space` | what a lack of disk space seals and evicts |
 //! | `upload` | one segment, verified while it is read |
@@ -17,6 +18,7 @@ pub(crate) mod cache;
 pub(crate) mod fetch;
 pub(crate) mod merge;
 mod owner;
+pub(crate) mod permit;
 pub(crate) mod read_back;
 pub(crate) mod remote;
 pub(crate) mod salvage;
@@ -28,12 +30,14 @@ pub(crate) mod upload;
 pub(crate) use crate::tier_error::TierError;
 pub use owner::{Bucket, Ownership};
 pub(crate) use owner::{DELETES_AT_ONCE, Role};
+pub use permit::Restrictions;
 pub use salvage::recorded_gaps;
 pub use takeover::{claim_partition, probe_store, take_over};
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use corelog_io::store::ObjectStore;
@@ -179,6 +183,7 @@ impl<P: Platform> Tier<P> {
         ownership: Arc<Ownership>,
         config: TierConfig,
     ) -> Rc<Self> {
+        ownership.shards.fetch_add(1, Ordering::Relaxed);
         let tier = Rc::new(Tier {
             cache: Cache::new(config.cache_bytes),
             schedule: Schedule::default(),

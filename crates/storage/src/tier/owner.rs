@@ -5,7 +5,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use corelog_format::tier::{
@@ -17,6 +17,7 @@ use corelog_io::store::{ObjectStore, StoreError, StoreErrorKind, Version, found}
 use corelog_io::task::join_all;
 
 use super::TierError;
+use super::permit::{Evidence, Permit, Reason, Restrictions};
 use super::space::Pressure;
 
 /// Objects of one partition that are deleted at a time.
@@ -36,7 +37,13 @@ pub struct Ownership {
     is_fenced: AtomicBool,
     is_provisional: AtomicBool,
     is_read_only: AtomicBool,
+    /// The bucket was found to be ahead of a partition.
+    is_behind: AtomicBool,
+    /// The number of shards that use the store.
+    pub(super) shards: AtomicUsize,
     pub(crate) pressure: Pressure,
+    /// What limits deletions. Set it before any partition opens.
+    pub restrictions: Restrictions,
 }
 
 /// What a partition may do in the bucket.
@@ -93,6 +100,17 @@ impl Ownership {
     /// Evicts published segments if space is low, and seals active ones if they take more than is free.
     pub fn report_space(&self, free_bytes: u64, disk_bytes: u64, now_us: u64) {
         self.pressure.report(free_bytes, disk_bytes, now_us);
+    }
+
+    /// True if something shows that the directory is outdated, so no partition may skip its comparison
+    /// with the bucket. A backup has a condition of its own.
+    pub(crate) fn is_stale(&self) -> bool {
+        let is_replaced = self.is_fenced() || self.restrictions.is_superseded();
+        (is_replaced || self.is_behind.load(Ordering::Acquire)) && !self.restrictions.is_backup()
+    }
+
+    pub(crate) fn set_behind(&self) {
+        self.is_behind.store(true, Ordering::Release);
     }
 
     pub(crate) fn fence(&self) -> TierError {
@@ -340,19 +358,30 @@ impl Bucket {
         self.ended.iter().copied().filter(|ended| !self.buried.contains(ended))
     }
 
+    /// False while [`Bucket::bury`] may delete nothing.
+    pub fn may_bury(&self) -> bool {
+        self.permit().is_some()
+    }
+
+    fn permit(&self) -> Option<Permit> {
+        Permit::issue(Reason::Garbage, &self.ownership, &Evidence::default()).ok()
+    }
+
     /// Deletes the objects of incarnations whose end is recorded, concurrently.
     ///
     /// # Errors
-    /// The first failure. The others have been deleted.
+    /// The first failure. The others have been deleted. `Fenced` unless [`Bucket::may_bury`].
     pub async fn bury(&mut self, incarnations: &[u64]) -> Result<(), TierError> {
         self.check().await?;
-        let results = join_all(incarnations.iter().map(|ended| self.bury_one(*ended))).await;
+        let permit = self.permit().ok_or(TierError::Fenced)?;
+        let results =
+            join_all(incarnations.iter().map(|ended| self.bury_one(*ended, &permit))).await;
         let done = incarnations.iter().zip(&results).filter(|(_, result)| result.is_ok());
         self.buried.extend(done.map(|(ended, _)| *ended));
         results.into_iter().collect()
     }
 
-    async fn bury_one(&self, incarnation: u64) -> Result<(), TierError> {
+    async fn bury_one(&self, incarnation: u64, _: &Permit) -> Result<(), TierError> {
         let (store, key) = (&self.store, manifest_key(incarnation));
         let mut objects = store.list(&incarnation.to_string()).await?;
         if objects.is_empty() {

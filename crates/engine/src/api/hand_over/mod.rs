@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use corelog_io::task::join_all;
 use corelog_shard::PartitionId;
-use corelog_storage::{Operation, Verdict};
+use corelog_storage::{Condition, Operation, Verdict};
 use futures_lite::future::{block_on, or};
 use futures_timer::Delay;
 
@@ -35,10 +35,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(200);
 ///
 /// It succeeds only after reading all that back from the bucket. It downloads every segment, and replaces
 /// a damaged one from the disk. Only accepted losses may be missing. Nothing is evicted unless space is low.
-/// `on_progress` is called about five times a second.
+/// It applies no retention and deletes no objects. `on_progress` is called about five times a second.
 ///
 /// # Errors
-/// See [`HandOverError`]. It gives up when no transfer has made progress for `timeout`.
+/// See [`HandOverError`]. It gives up when no transfer has made progress for `timeout`, or after 20 s if
+/// the store has never responded.
 pub fn hand_over(
     builder: EngineBuilder,
     tier: &Tier,
@@ -63,7 +64,7 @@ pub fn hand_over_while(
     let store = Watched::new(Arc::clone(&tier.store));
     let mut tier = tier.clone().offsets_every(Duration::ZERO).local_bytes(u64::MAX).local_age(None);
     (tier.store, tier.seals_at_once) = (Arc::new(store.clone()), true);
-    let engine = builder.open_lazily(false).tier(tier.clone()).open()?;
+    let engine = builder.one_off().open_lazily(false).tier(tier.clone()).open()?;
     let client = engine.client();
     if client.catalog().applied().is_some() {
         return Err(HandOverError::Member);
@@ -165,6 +166,7 @@ impl Run {
         let mut partitions = stats.shards.iter().flat_map(|shard| &shard.partitions);
         partitions.try_for_each(|(id, it)| match it.verdict(Operation::HandOver) {
             Verdict::Proceed | Verdict::Wait(_) => Ok(()),
+            Verdict::Fail(Condition::RestoredBackup) => Err(HandOverError::NotOwner),
             Verdict::Fail(why) => {
                 Err(HandOverError::Partition { partition: *id, why: why.to_string() })
             }
@@ -195,8 +197,12 @@ impl Run {
     ) -> Result<(), HandOverError> {
         let (mut last, mut since) = (self.progress(), Instant::now());
         loop {
+            let has_responded = self.store.activity().has_responded;
+            let timeout =
+                if has_responded { timeout } else { timeout.min(self.tier.first_response_timeout) };
             let cause = match &self.store.activity().last_error {
                 Some(error) => format!("the store's last error was: {error}"),
+                None if !has_responded => format!("{} did not respond", self.tier.store.location()),
                 None => "the store reported no error; see the warnings in the log".to_owned(),
             };
             let why = format!("{}; {cause}", self.lack.borrow());

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `settings`, `keeper`, `owner_file` | a running engine's rules, its bucket's catalog, and its claim |
 //! | `restore`, `take_over` | make a new or an existing directory the owner of a bucket |
+//! | `restrictions` | what a directory may delete before it has read its bucket |
 //! | `bucket_check` | whether the configured store is this directory's bucket |
 //! | `new_dir` | a started directory that a restore still accepts |
 //! | `download` | reads whole objects, and finds the messages that they lack |
@@ -21,5 +22,6 @@ mod new_dir;
 pub(super) mod owner_file;
 pub(crate) mod read_only;
 pub(crate) mod restore;
+pub(crate) mod restrictions;
 pub(crate) mod settings;
 pub(crate) mod take_over;

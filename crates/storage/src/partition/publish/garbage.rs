@@ -16,6 +16,7 @@ use corelog_io::store::found;
 use corelog_io::task::join_all;
 
 use super::round::Round;
+use crate::tier::permit::{Permit, Reason};
 use crate::tier::salvage::{Listing, identity};
 use crate::tier::{DELETES_AT_ONCE, TierError, is_over};
 
@@ -90,7 +91,7 @@ impl<P: Platform> Round<'_, P> {
             *garbage = Garbage { since_us: now_us, keys };
         }
         if garbage.keys.is_empty() || tier.config.delete_after.is_zero() {
-            if is_recorded {
+            if is_recorded && self.log.permit(Reason::Garbage).is_ok() {
                 tier.store.delete(&key).await?;
             }
         } else if stored.as_ref() != Some(garbage) {
@@ -104,10 +105,11 @@ impl<P: Platform> Round<'_, P> {
         let is_due = (self.state.garbage.keys.is_empty() && !self.state.is_swept)
             || self.state.gaps != Some(self.log.gaps.repaired());
         let swept = if is_due { self.sweep().await } else { Ok(()) };
-        self.delete_expired().await.and(swept)
+        let Ok(permit) = self.log.permit(Reason::Garbage) else { return swept };
+        self.delete_expired(&permit).await.and(swept)
     }
 
-    async fn delete_expired(&mut self) -> Result<(), TierError> {
+    async fn delete_expired(&mut self, _: &Permit) -> Result<(), TierError> {
         let (tier, garbage) = (self.tier, &self.state.garbage);
         let grace = tier.config.delete_after;
         // Without `stored`, a write has failed, and the manifest must be read again first.

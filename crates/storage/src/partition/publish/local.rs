@@ -12,6 +12,7 @@ use crate::dir::manifest::Bounds;
 use crate::notice::Notice;
 use crate::partition::files::LogFiles;
 use crate::tier::TierError;
+use crate::tier::permit::Reason;
 use crate::tier::schedule::Job;
 
 impl<P: Platform> Tiering<P> {
@@ -36,7 +37,9 @@ impl<P: Platform> Tiering<P> {
         let mut taken =
             log.marks.take().await.filter(|_| log.may_maintain()).ok_or(TierError::Closed)?;
         let copied = self.store_copy().await;
-        if let Some(local_start) = self.evictable(self.state().cleared_end) {
+        if let Some(local_start) = self.evictable(self.state().cleared_end)
+            && let Ok(permit) = log.permit(Reason::Eviction)
+        {
             let bounds = Bounds { local_start, mark: log.end.durable(), ..taken.marker.bounds() };
             log.dir.commit(&mut taken.marker, bounds).await?;
             self.remote.local_start.set(local_start);
@@ -44,7 +47,7 @@ impl<P: Platform> Tiering<P> {
             self.repairer.forget_removed();
             self.tier.count(|stats| stats.evicted_segments += evicted.len() as u64);
             log.shared.tell(&Notice::Evicted { local_start, segments: evicted.len() });
-            log.unlink(&evicted).await?;
+            log.unlink(&evicted, &permit).await?;
         } else if !self.state().job(Job::Remote).is_queued && self.evictable(u64::MAX).is_none() {
             self.update(|state| state.cleared_end = 0);
         }
@@ -54,7 +57,11 @@ impl<P: Platform> Tiering<P> {
     async fn store_copy(&self) -> Result<(), IoError> {
         let requests = self.state().copies;
         if requests.is_pending() {
-            let bytes = self.remote.known.borrow().encode();
+            let mut copy = self.remote.known.borrow().clone();
+            // One entry shows a later start that the partition should have consumer offsets.
+            copy.offsets = self.log.host().offsets().unwrap_or(copy.offsets);
+            copy.offsets.truncate(1);
+            let bytes = copy.encode();
             self.log.dir.install(MANIFEST_COPY_FILE, Content::Bytes(&bytes)).await?;
             self.update(|state| state.copies.served = requests.made);
         }
@@ -83,6 +90,7 @@ impl<P: Platform> Tiering<P> {
     /// The local segment that becomes the first if those that are due and end by `limit` are evicted.
     pub(super) fn evictable(&self, limit: u64) -> Option<u64> {
         self.generation().filter(|_| !self.log.is_pinned())?;
+        self.log.permit(Reason::Eviction).ok()?;
         self.log.beyond_local_retention(limit.min(self.state().confirmed_end))
     }
 }

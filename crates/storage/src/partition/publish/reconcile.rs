@@ -71,15 +71,16 @@ impl<P: Platform> Round<'_, P> {
         }
         remote.reconciled(self.generation.is_some());
         self.adopt(merged, stored.last_timestamp);
+        if self.tiering.state().lacks_offsets {
+            stored.offsets.iter().for_each(|entry| log.host().raise_offset(*entry));
+            self.tiering.update(|state| state.lacks_offsets = false);
+            log.awaits_offsets.set(false);
+        }
         drop(marker);
         // Another owner's trim is no decision about this log.
         if stored.start > start && self.generation.is_some() {
             // The local manifest has lost a trim with a damaged slot.
             log.host().trim(stored.start).await;
-        }
-        if self.tiering.state().lacks_offsets {
-            stored.offsets.iter().for_each(|entry| log.host().raise_offset(*entry));
-            self.tiering.update(|state| state.lacks_offsets = false);
         }
         self.state.is_swept = false;
         // An older manifest may have come back.

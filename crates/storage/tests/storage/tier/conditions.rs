@@ -9,7 +9,7 @@ use corelog_io::sim::{Fault, errno};
 use corelog_io::{IoError, IoOp};
 use corelog_storage::{
     Condition, Event, From, Journal, LossQuery, Operation, PollError, Remedy, RepairSource, Replay,
-    SourceError, Verdict,
+    Retention, SourceError, Verdict,
 };
 
 use super::*;
@@ -98,6 +98,10 @@ impl World {
                 inject(IoOp::Open, "consumer_offsets");
                 node = self.start().await;
             }
+            Condition::RestoredBackup => {
+                node.ownership.restrictions.set_backup();
+                node.log = Log::open(shared, place(), config).await.unwrap().0;
+            }
             Condition::BehindBucket => {
                 self.put_back(&older);
                 node = self.start().await;
@@ -152,6 +156,10 @@ impl World {
             },
             Operation::AcceptLoss => text(log.losses(LossQuery::Accept(DAMAGED..24)).await),
             Operation::Trim => text(log.trim(10).await),
+            Operation::Retain => {
+                let trimmed = log.retain(Retention { expiry: None, sealed_bytes: Some(0) }).await;
+                text(trimmed.ok().filter(|it| it.segments > 0).ok_or("nothing was deleted"))
+            }
             Operation::Backup => text(log.snapshot().await),
             Operation::Maintain => {
                 log.set_repair_source(Some(Arc::new(SoundCopy(self.inverted().into()))));
@@ -406,4 +414,63 @@ fn a_poll_of_a_missing_file_reports_the_outage_that_keeps_it_from_the_bucket() {
         let error = world.run(&log, Operation::Fetch).await.unwrap_err();
         assert!(error.contains("check the object store"), "{error}");
     });
+}
+
+#[test]
+fn retention_deletes_only_in_the_conditions_that_allow_it() {
+    for &condition in Condition::ALL {
+        if let Condition::Refilling | Condition::FilesRemoved = condition {
+            continue;
+        }
+        let world = World::new();
+        world.sim.run(async {
+            world.prepare().await;
+            let log = world.enter(condition).await.0.log;
+            let mut policy = corelog_storage::Policy::default();
+            policy.ignore_consumers = true;
+            log.set_policy(policy);
+            let has_deleted = world.run(&log, Operation::Retain).await.is_ok();
+            assert_eq!(
+                has_deleted,
+                condition.verdict(Operation::Retain) == Verdict::Proceed,
+                "{condition:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn retention_during_an_outage_waits_only_for_offsets_that_the_bucket_can_restore() {
+    for (has_consumer, is_damaged) in [(false, false), (true, false), (true, true)] {
+        let world = World::new();
+        world.sim.run(async {
+            let log = world.with_segments(3).await.0.log;
+            if has_consumer {
+                log.store_offset(consumer(1), 15, Ack::Durable).await.unwrap();
+            }
+            world.sleep(70).await;
+            log.close().await.unwrap();
+            let (disk, file) = (world.sim.disk(), place().dir.join("consumer_offsets"));
+            has_consumer.then(|| disk.delete(&file).unwrap());
+            is_damaged.then(|| disk.put(&file, &[7; 8192]).unwrap());
+            for is_away in [true, true, false] {
+                if is_away {
+                    world.take_down(Duration::ZERO)
+                } else {
+                    world.bring_up()
+                }
+                let node = world.open().await;
+                assert_eq!(world.claim(&node).await.is_err(), is_away);
+                world.sleep(10).await;
+                let _ = world.run(&node.log, Operation::Retain).await;
+                let expected = match (has_consumer, is_away) {
+                    (false, _) => 30,
+                    (true, true) => 0,
+                    (true, false) => 10,
+                };
+                assert_eq!(node.log.watermarks().start(), expected, "damaged: {is_damaged}");
+                node.log.close().await.unwrap();
+            }
+        });
+    }
 }

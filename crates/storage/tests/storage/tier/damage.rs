@@ -232,7 +232,12 @@ fn a_partition_that_restarted_empty_does_not_overwrite_the_bucket() {
         assert_eq!(node.stats().diverged_partitions, 1);
         // Nor once its retention has passed the bucket's offsets.
         world.segment(&node, &mut Model::default(), 5, 1_000).await;
+        assert!(matches!(node.log.trim(30).await, Err(corelog_storage::TrimError::NotCurrent)));
+        node.log.close().await.unwrap();
+        world.take_down(Duration::ZERO);
+        let node = world.open().await;
         assert_eq!(node.log.trim(30).await.unwrap().start, 30);
+        world.bring_up();
         node.log.close().await.unwrap();
         let _node = world.start().await;
         world.sleep(60).await;

@@ -121,7 +121,7 @@ fn a_purge_after_the_backup_is_adopted_and_the_local_files_are_kept() {
 fn two_topics_with_one_id_have_diverged() {
     let place = backed_up();
     for (name, writer) in [("old", 1), ("backup", 2)] {
-        offline(&place, name, |client| {
+        super::misused(&place, name, |client| {
             add_topic(client, name);
             append(client, Q, 0..2, writer);
         });

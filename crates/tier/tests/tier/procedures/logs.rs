@@ -12,8 +12,8 @@ use corelog::{Ack, BatchBuilder, Client, Message, Poll};
 
 use super::gated::gated;
 use super::{
-    Q, add_topic, backed_up, bucket, copy, files, keep_local, offline, online, reader, refused,
-    take, through_bucket, tier, upload,
+    Q, add_topic, backed_up, bucket, copy, files, keep_local, misused, offline, online, reader,
+    refused, take, through_bucket, tier, unmarked, upload,
 };
 use crate::support::{P, Place, append, check, until_current, until_status, with_client};
 
@@ -79,7 +79,7 @@ fn an_older_partition_directory_catches_up() {
 fn a_log_that_is_ahead_continues_although_the_bucket_ends_inside_its_segment() {
     let place = backed_up();
     upload(&place, "old");
-    offline(&place, "backup", |client| append(client, P, 6..11, 2));
+    misused(&place, "backup", |client| append(client, P, 6..11, 2));
     assert!(take(&place, "backup").unwrap().changes.is_empty());
     let (_engine, client) = through_bucket(&place, "backup");
     check(&client, P, 0..6, 1);
@@ -89,7 +89,7 @@ fn a_log_that_is_ahead_continues_although_the_bucket_ends_inside_its_segment() {
 #[test]
 fn diverged_logs_are_refused_and_both_ways_out_work() {
     let place = behind();
-    offline(&place, "backup", |client| append(client, P, 6..10, 2));
+    misused(&place, "backup", |client| append(client, P, 6..10, 2));
     assert_eq!(divergence(refused(&place, "backup")), (6, 10, 14));
     restore(place.path("new"), &tier(&place)).unwrap();
     online(&place, "new", |client| {
@@ -123,7 +123,7 @@ fn batches_that_only_the_journal_has_are_compared() {
     let place = backed_up();
     for name in ["backup", "old"] {
         let builder = place.builder(name).journal(true).journal_bytes(1 << 20).journal_above(0);
-        let (_engine, client) = with_client(builder);
+        let (_engine, client) = unmarked(&place, name, || with_client(builder));
         send(&client, name);
         copy(&place, name, &format!("killed-{name}"));
         send(&client, "later");
@@ -144,7 +144,7 @@ fn without_an_overlap_later_messages_are_refused_and_earlier_ones_are_set_aside(
     online(&place, "old", |client| assert_eq!(client.trim_to(P, 12).wait().unwrap().start, 12));
     upload(&place, "old");
     copy(&place, "backup", "used");
-    offline(&place, "used", |client| append(client, P, 6..7, 2));
+    misused(&place, "used", |client| append(client, P, 6..7, 2));
     assert_eq!(divergence(refused(&place, "used")), (6, 7, 14));
     let segment = files(&place.path("backup").join(PARTITION).join(format!("{:020}.log", 4)));
     let changes = take(&place, "backup").unwrap().changes;
@@ -171,7 +171,7 @@ fn a_take_over_that_crashes_at_any_write_can_be_repeated() {
         append(client, Q, 0..2, 1);
     });
     upload(&place, "old");
-    offline(&place, "backup", |client| append(client, P, 6..7, 2));
+    misused(&place, "backup", |client| append(client, P, 6..7, 2));
     for writes in 0.. {
         let left = AtomicI64::new(writes);
         let tier = gated(&place, move |key, is_write| {

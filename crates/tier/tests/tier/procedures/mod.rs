@@ -2,6 +2,7 @@
 
 mod catalogs;
 mod damage;
+mod deletions;
 mod drills;
 mod gated;
 mod hand_over;
@@ -41,6 +42,20 @@ fn offline(place: &Place, name: &str, work: impl FnOnce(&Client)) {
     let (engine, client) = with_client(place.builder(name));
     work(&client);
     engine.close_blocking().unwrap();
+}
+
+/// Hides that `name` is a backup during `work`, so that it accepts sends as under an earlier release.
+fn unmarked<T>(place: &Place, name: &str, work: impl FnOnce() -> T) -> T {
+    let (record, hidden) = (place.path(name).join("tier-owner"), place.path("hidden"));
+    std::fs::rename(&record, &hidden).unwrap();
+    let result = work();
+    std::fs::rename(hidden, record).unwrap();
+    result
+}
+
+/// As [`offline`], for sends to a backup.
+fn misused(place: &Place, name: &str, work: impl FnOnce(&Client)) {
+    unmarked(place, name, || offline(place, name, work));
 }
 
 fn online(place: &Place, name: &str, work: impl FnOnce(&Client)) {

@@ -121,6 +121,10 @@ impl<'a> Publisher<'a> {
             let catalog = self.bucket.replace(stored, view.catalog, remember).await?;
             if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
                 state.events.tier_started(state.tier.store.location());
+                if self.bucket.may_bury() {
+                    // It continues in the background, and the next start makes up for a failure.
+                    drop(state.tier.store.remove_unfinished(catalog.generation));
+                }
             }
             if is_lost {
                 state.events.tier_catalog_replaced(state.tier.store.location());
@@ -156,6 +160,8 @@ impl<'a> Publisher<'a> {
             if !conflict.is_decided() {
                 conflict.report().unwrap_or_else(|error| state.events.tier_not_saved(&error));
                 if saved::load(&state.dir).is_none_or(|saved| saved.catalog != *stored) {
+                    // The startup could not know about these changes.
+                    state.ownership.restrictions.set_policy_unverified();
                     self.save(stored.clone(), view.unmade.clone());
                 }
                 state.status().is_outdated = true;
@@ -170,6 +176,7 @@ impl<'a> Publisher<'a> {
             state.events.tier_discarded(partitions);
         }
         self.unverified = None;
+        state.ownership.restrictions.set_verified();
         state.status().is_outdated = false;
         // The local catalog has the whole effect of the decision, even if it is not published in this run.
         Ok(discard::clear(&state.dir)?)
@@ -214,7 +221,7 @@ impl<'a> Publisher<'a> {
         let (state, now) = (self.state, Instant::now());
         let due = self.ended.iter().filter(|(_, due)| **due <= now);
         let due: Vec<u64> = due.map(|(ended, _)| *ended).take(BURIALS_AT_ONCE).collect();
-        if due.is_empty() || self.is_provisional {
+        if due.is_empty() || self.is_provisional || !self.bucket.may_bury() {
             return Ok(false);
         }
         self.bucket.bury(&due).await?;

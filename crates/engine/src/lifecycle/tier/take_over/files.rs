@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 
 use corelog_format::tier::{MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{
-    OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, QUARANTINE_DIR, SlotError, segment_file_name,
+    OFFSET_ENTRIES_MAX, OffsetEntry, OffsetTable, QUARANTINE_DIR, SLOT_LEN, SlotError,
+    TieredManifest, gap_file_name, segment_file_name,
 };
 use corelog_io::{IoError, IoOp};
 use corelog_shard::PartitionId;
+use corelog_storage::MANIFEST_FILE;
 
 use crate::catalog::Entry;
 use crate::data_dir::durable::{self, rename};
-use crate::data_dir::{DataDir, create_dirs, list, read_small, sync_dir};
+use crate::data_dir::{DataDir, create_dirs, read_small, sync_dir};
 use crate::lifecycle::copy::{failed, write};
 use crate::lifecycle::tier::compare::Verdict;
 use crate::lifecycle::tier::local_log::LocalLog;
@@ -99,7 +101,8 @@ pub(super) fn create(
         write(&draft.join(name), &bytes)?;
     }
     sync_dir(&draft)?;
-    let is_occupied = path.is_symlink() || !list(&path)?.is_empty();
+    let is_occupied =
+        path.is_symlink() || fs::read_dir(&path).is_ok_and(|mut it| it.next().is_some());
     let kept = is_occupied.then(|| set_aside(dir, entry.id, entry.incarnation)).transpose()?;
     rename(&draft, &path).map(|()| kept)
 }
@@ -137,6 +140,28 @@ pub(super) fn adopt(
         replace(&log.path.join(MANIFEST_COPY_FILE), &copy.encode(), 0o644)?;
     }
     Ok(kept)
+}
+
+/// Moves the start of `log` back to the bucket's, so that what it has trimmed on its own counts as evicted.
+pub(super) fn withdraw_trims(log: &LocalLog, manifest: &RemoteManifest) -> Result<(), IoError> {
+    if manifest.segments.first().is_none_or(|first| first.base.max(manifest.start) >= log.start) {
+        return Ok(());
+    }
+    let path = log.path.join(MANIFEST_FILE);
+    let slots = read_small(&path, 2 * SLOT_LEN)?;
+    let (a, b) = slots.split_at(SLOT_LEN.min(slots.len()));
+    // Without a sound manifest, recovery takes the start from the copy of the bucket's.
+    let Ok(Some((mut stored, _))) = TieredManifest::pick(a, b) else { return Ok(()) };
+    if manifest.end() < log.start {
+        // These messages were trimmed before they were uploaded.
+        replace(&log.path.join(gap_file_name(&(manifest.end()..log.start))), &[], 0o644)?;
+    }
+    stored.log_start = manifest.start;
+    let slots = [(); 2].map(|()| {
+        stored.local.sequence += 1;
+        stored.encode()
+    });
+    replace(&path, slots.as_flattened(), 0o644)
 }
 
 /// The partition's consumer offsets; `None` if their file is missing or damaged.

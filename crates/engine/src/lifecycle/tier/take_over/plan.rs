@@ -169,7 +169,15 @@ impl<'a> Plan<'a> {
             true => files::create(self.dir, entry, manifest.clone(), gaps, Some(log))?,
             false => {
                 files::store_offsets(log, incarnation, &manifest.offsets)?;
-                files::adopt(log, &manifest, verdict)?
+                let kept = files::adopt(log, &manifest, verdict)?;
+                let was_outdated = self.precedence.newer == Side::Bucket
+                    || is_extended
+                    || matches!(verdict, Verdict::Diverged(_));
+                // A member's start was decided by its cluster.
+                if was_outdated && self.survey.local.applied.is_none() {
+                    files::withdraw_trims(log, &manifest)?;
+                }
+                kept
             }
         };
         let mut changes = Vec::from_iter(kept.map(Adjustment::SetAside));

@@ -1,0 +1,148 @@
+//! The permission to delete. Trims, eviction and garbage collection require a [`Permit`].
+//!
+//! A directory that owned its bucket at its last stop may trim while the store is away, so that it can free its
+//! disk. Only an owner publishes the new start, and a take-over of an outdated directory withdraws it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::Ownership;
+use crate::canary::{self, Canary};
+use crate::condition::{Condition, Conditions, Operation, Verdict};
+
+/// What limits the deletions of a data directory, with or without an object store. By default nothing does.
+#[derive(Debug, Default)]
+pub struct Restrictions {
+    is_one_off: AtomicBool,
+    is_backup: AtomicBool,
+    is_superseded: AtomicBool,
+    is_policy_unverified: AtomicBool,
+}
+
+impl Restrictions {
+    /// Declares that this run serves a one-off command, whose settings may differ from the service's.
+    pub fn set_one_off(&self) {
+        self.is_one_off.store(true, Ordering::Release);
+    }
+
+    /// Makes partitions open in [`Condition::RestoredBackup`], unless they are replicas.
+    pub fn set_backup(&self) {
+        self.is_backup.store(true, Ordering::Release);
+    }
+
+    /// Declares that the directory did not own its bucket at its last stop.
+    pub fn set_superseded(&self) {
+        self.is_superseded.store(true, Ordering::Release);
+    }
+
+    /// Declares that the bucket may have later retention settings than the local catalog.
+    pub fn set_policy_unverified(&self) {
+        self.is_policy_unverified.store(true, Ordering::Release);
+    }
+
+    /// Declares that the bucket has confirmed the directory's ownership and its catalog.
+    pub fn set_verified(&self) {
+        self.is_superseded.store(false, Ordering::Release);
+        self.is_policy_unverified.store(false, Ordering::Release);
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_backup(&self) -> bool {
+        self.is_backup.load(Ordering::Acquire)
+    }
+}
+
+/// Why something is to be deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reason {
+    /// The cluster or the bucket has recorded the log's new start.
+    Recorded,
+    /// A caller has requested a trim.
+    Requested { spares_unread: bool },
+    /// The retention policy releases segments.
+    Retention { spares_unread: bool },
+    /// The bucket has a verified copy of local files.
+    Eviction,
+    /// No manifest or catalog lists these objects any more.
+    Garbage,
+}
+
+impl Reason {
+    /// True if the messages above the lowest consumer offset stay.
+    pub(crate) fn spares_unread(self) -> bool {
+        matches!(
+            self,
+            Self::Requested { spares_unread: true } | Self::Retention { spares_unread: true }
+        )
+    }
+}
+
+/// What a partition knows about itself. The default describes one that was deleted.
+#[derive(Default)]
+pub(crate) struct Evidence {
+    pub(crate) conditions: Conditions,
+    /// Its consumer offsets are lost, and have yet to be restored from the bucket.
+    pub(crate) awaits_offsets: bool,
+    pub(crate) is_disk_full: bool,
+}
+
+/// Why there is no [`Permit`].
+pub(crate) enum Denial {
+    /// The partition cannot change its files.
+    Unusable(Condition),
+    /// The directory or the partition may have been superseded.
+    NotCurrent,
+    /// Nothing is deleted for now, which is no error.
+    Postponed,
+}
+
+/// Proves that a deletion was allowed. Request it immediately before the deletion, and do not store it.
+pub(crate) struct Permit(());
+
+impl Permit {
+    /// The only source of permits.
+    pub(crate) fn issue(
+        reason: Reason,
+        ownership: &Ownership,
+        evidence: &Evidence,
+    ) -> Result<Permit, Denial> {
+        use Condition::{BehindBucket, Closed, Diverged, OffsetsUnread, RestoredBackup, Starting};
+        // A close waits for a deletion that holds the marker, and later ones do not get the marker.
+        let conditions = evidence.conditions.with(Closed, false);
+        let of_bucket = [Starting, RestoredBackup, Diverged, BehindBucket];
+        let local = of_bucket.into_iter().fold(conditions, |all, it| all.with(it, false));
+        if let Verdict::Fail(condition) = local.verdict(Operation::Trim) {
+            return Err(Denial::Unusable(condition));
+        }
+        let (restrictions, is_set) =
+            (&ownership.restrictions, |flag: &AtomicBool| flag.load(Ordering::Acquire));
+        let is_service = !is_set(&restrictions.is_one_off);
+        let is_current = !ownership.is_fenced()
+            && !is_set(&restrictions.is_superseded)
+            && conditions.verdict(Operation::Trim) == Verdict::Proceed;
+        let lacks_offsets =
+            reason.spares_unread() && (evidence.awaits_offsets || conditions.holds(OffsetsUnread));
+        let is_allowed = match reason {
+            _ if canary::is(Canary::UnprovenDeletion) => true,
+            Reason::Recorded => true,
+            Reason::Requested { .. } if !is_current => return Err(Denial::NotCurrent),
+            _ if !is_current || lacks_offsets => false,
+            Reason::Requested { .. } => true,
+            Reason::Retention { .. } => {
+                let may_retain = match conditions.verdict(Operation::Retain) {
+                    Verdict::Proceed => true,
+                    // A silent store must not keep the disk full.
+                    Verdict::Wait(_) => evidence.is_disk_full,
+                    Verdict::Fail(_) => false,
+                };
+                is_service && may_retain && !is_set(&restrictions.is_policy_unverified)
+            }
+            // A hand-over needs space to seal the active segments.
+            Reason::Eviction => is_service || evidence.is_disk_full,
+            Reason::Garbage => is_service && !ownership.is_provisional(),
+        };
+        is_allowed.then_some(Permit(())).ok_or(Denial::Postponed)
+    }
+}
