@@ -29,6 +29,8 @@ const REMOVED: &str =
 const FULL: &str = "the disk is nearly full, so this node accepts no sends";
 pub(crate) const MAJORITY_FULL: &str = "no reachable majority has disk space, so sends are refused; \
     delete or purge a topic, or add space to the nodes whose disks are nearly full";
+const MAJORITY_BEHIND: &str = "no reachable majority has disk space, so sends are refused, and so are \
+    deletions; add space to the nodes whose disks are nearly full";
 
 /// What a node knows at one moment.
 #[derive(Debug, Default)]
@@ -209,12 +211,13 @@ impl View {
             (Role::Follower | Role::Learner, false) => Some("no leader is reachable"),
             (_, true) => (!keeps_up || self.is_receiving).then_some("this node is catching up"),
         };
+        let no_space = if has_quorum { MAJORITY_FULL } else { MAJORITY_BEHIND };
         let own = [
             self.is_suspect.then(|| SUSPECT.to_owned()),
             exclusion.map(str::to_owned),
             self.slow_network().or_else(|| self.slow_disk()).filter(|_| !has_quorum),
             self.full_disk.as_ref().map(|at| format!("{FULL}; add space to {}", at.display())),
-            self.is_majority_full.then(|| MAJORITY_FULL.to_owned()),
+            self.is_majority_full.then(|| no_space.to_owned()),
             (missing > 0)
                 .then(|| format!("this node has {missing} messages left to check or copy")),
         ];

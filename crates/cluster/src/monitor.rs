@@ -97,9 +97,12 @@ impl Checkpoints {
             self.purge(node, upto).await;
         }
         let entries = applied.saturating_sub(last.unwrap_or(0));
+        // Entries have completed an interrupted transfer, and only a checkpoint records that.
+        let ends_staging = node.store.is_staging() && !node.store.is_receiving();
         let is_urgent = {
             let state = node.store.state();
             entries >= CHECKPOINT_ENTRIES
+                || ends_staging
                 || state.logged_bytes >= CHECKPOINT_BYTES
                 || state.checkpoint.as_ref().is_some_and(|stored| stored.level() < state.level)
         };

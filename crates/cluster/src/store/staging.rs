@@ -21,7 +21,7 @@ use crate::entry::{Batch, Life};
 
 impl Store {
     /// True if partitions may hold batches of a snapshot that no checkpoint covers.
-    pub(super) fn is_staging(&self) -> bool {
+    pub(crate) fn is_staging(&self) -> bool {
         let state = self.state();
         state.own.staging_until > state.checkpoint.as_ref().and_then(|it| it.index())
     }
