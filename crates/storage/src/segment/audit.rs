@@ -26,6 +26,8 @@ pub(crate) struct Run {
 pub(crate) struct Audit {
     /// Ascending.
     pub(crate) runs: Vec<Run>,
+    /// The timestamp of the first sound batch.
+    pub(crate) first_timestamp: Option<u64>,
     /// The length of the copy.
     pub(crate) bytes: u64,
     /// Some of what seems lost has a newer format.
@@ -90,6 +92,7 @@ impl Audit {
                 return;
             }
         };
+        self.first_timestamp.get_or_insert(last.base_timestamp);
         let (offsets, positions) = (offsets_of(&last), position..position + last.batch_length);
         if let Some(run) = self.runs.last_mut()
             && (run.offsets.end, run.positions.end) == (offsets.start, position)

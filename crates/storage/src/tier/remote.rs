@@ -79,7 +79,7 @@ impl Remote {
     /// another copy may exist, and the poll waits. `is_contradicted` means that the bucket lists another object.
     pub(crate) fn confirms_loss(&self, segment: u64, is_contradicted: bool) -> bool {
         match self.view.get() {
-            View::Known => !self.returned.borrow().contains(&segment),
+            View::Known => self.returned_for(segment).is_empty(),
             View::Compared if !is_contradicted => true,
             View::Unread | View::Reconciling | View::Compared => {
                 self.view.set(View::Reconciling);
@@ -101,7 +101,23 @@ impl Remote {
 
     /// True if polls of `segment` wait for that, or for the upload of its returned file.
     pub(crate) fn awaits_round(&self, segment: u64) -> bool {
-        self.is_awaited() || self.returned.borrow().contains(&segment)
+        self.is_awaited() || !self.returned_for(segment).is_empty()
+    }
+
+    /// The offsets of the published segment that holds `offset`, or of the evicted range without one.
+    pub(crate) fn range_at(&self, offset: u64) -> Range<u64> {
+        let (known, local_start) = (self.known.borrow(), self.local_start.get());
+        let start = self.evicted(offset).last().map_or(known.start, |before| before.end);
+        match known.from(offset).first() {
+            Some(next) if next.base <= offset => next.base..next.end,
+            next => start..next.map_or(local_start, |next| next.base.min(local_start)),
+        }
+    }
+
+    /// The returned files that begin in that range. A file that was missing at its upload has no object.
+    pub(crate) fn returned_for(&self, offset: u64) -> Vec<u64> {
+        let offsets = self.range_at(offset);
+        self.returned.borrow().iter().copied().filter(|base| offsets.contains(base)).collect()
     }
 
     /// Has the objects of the segment at `base` verified, unless they are known to be damaged.

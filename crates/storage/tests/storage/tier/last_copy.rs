@@ -1,5 +1,7 @@
 //! Eviction and its leftovers never cost a sound batch.
 
+use corelog_format::BatchHeader;
+use corelog_format::tier::Fork;
 use corelog_io::sim::{Fault, errno};
 use corelog_io::task::then;
 use corelog_io::{IoOp, Platform, Spawn};
@@ -220,5 +222,95 @@ fn a_scrub_does_not_take_a_postponed_repair_for_a_failed_one() {
         let running = world.sim.clock().sleep(Duration::from_secs(2));
         world.sim.platform().spawn().spawn(then(running, |()| drop(backup)));
         assert_eq!(crate::common::scrub(&log, u64::MAX).await, (1, 1));
+    });
+}
+
+/// Writes four segments, and deletes the `missing` ones before the first upload. Returns the bytes of all.
+async fn uploaded_without(world: &World, missing: &[u64]) -> [Vec<u8>; 4] {
+    let (node, mut model, disk) = (world.open().await, Model::default(), world.sim.disk());
+    for _ in 0..4 {
+        world.segment(&node, &mut model, 5, 1_000).await;
+    }
+    node.log.close().await.unwrap();
+    let files = [0, 10, 20, 30].map(|base| disk.contents(log_file(base)).unwrap().into());
+    missing.iter().for_each(|base| disk.delete(log_file(*base)).unwrap());
+    assert_eq!(run_once(world).await.0.len(), 40 - 10 * missing.len());
+    files
+}
+
+/// Starts and stops a node. Returns what it serves at once, and its number of damaged objects at the end.
+async fn run_once(world: &World) -> (Vec<u64>, u64) {
+    let node = world.start().await;
+    let offsets = served(&node).await;
+    world.sleep(30).await;
+    assert_eq!(served(&node).await, offsets);
+    let damaged = node.stats().damaged_objects;
+    node.log.close().await.unwrap();
+    (offsets, damaged)
+}
+
+#[test]
+fn files_that_were_deleted_before_their_upload_can_be_put_back_in_any_order() {
+    let cases: [&[u64]; 8] =
+        [&[0], &[10], &[30], &[0, 10], &[10, 0], &[10, 20], &[20, 10, 30], &[10, 30, 0, 20]];
+    for (missing, at_once) in cases.into_iter().flat_map(|it| [(it, 1), (it, 4)]) {
+        let world = World::new();
+        world.sim.run(async {
+            let (files, mut left) = (uploaded_without(&world, missing).await, missing);
+            for returned in missing.chunks(at_once) {
+                for base in returned {
+                    world.sim.disk().put(log_file(*base), &files[*base as usize / 10]).unwrap();
+                }
+                left = &left[returned.len()..];
+                let expected = Vec::from_iter((0..40).filter(|it| !left.contains(&(it / 10 * 10))));
+                assert_eq!(run_once(&world).await.0, expected, "{returned:?} of {missing:?}");
+                assert_eq!(logs(&world.sim), [40], "{returned:?} of {missing:?}");
+            }
+            assert_eq!(run_once(&world).await, (Vec::from_iter(0..40), 0), "{missing:?}");
+        });
+    }
+}
+
+#[test]
+fn a_file_that_is_put_back_between_upload_and_eviction_is_uploaded() {
+    for base in [0, 10, 30] {
+        let mut world = World::keeping();
+        let files = world.sim.run(uploaded_without(&world, &[base]));
+        world.sim.disk().put(log_file(base), &files[base as usize / 10]).unwrap();
+        world.config.local_bytes = 0;
+        assert_eq!(world.sim.run(run_once(&world)), (Vec::from_iter(0..40), 0), "{base}");
+        assert_eq!(logs(&world.sim), [40], "{base}");
+    }
+}
+
+#[test]
+fn a_file_that_does_not_fit_between_its_neighbours_is_kept_and_not_served() {
+    let world = World::new();
+    world.sim.run(async {
+        let (files, disk) = (uploaded_without(&world, &[10]).await, world.sim.disk());
+        let [before, own, after, _] =
+            files.each_ref().map(|it| BatchHeader::parse(it).unwrap().base_timestamp);
+        let file = |us, messages| as_stored(&batch(1, &vec![5; messages]), PARTITION, 10, us);
+        let assert_refused = async |bytes: &[u8]| {
+            disk.put(log_file(10), bytes).unwrap();
+            assert_eq!((run_once(&world).await.0.len(), logs(&world.sim)), (30, vec![10, 40]));
+        };
+        for other in [file(before, 10), file(after, 10), file(own, 11)] {
+            assert_refused(&other).await;
+        }
+        disk.put(place().dir.join(Fork { offset: 12, epoch: 1 }.file_name()), &[]).unwrap();
+        assert_refused(&files[1]).await;
+    });
+}
+
+#[test]
+fn a_file_of_another_history_is_kept_beside_an_intact_object() {
+    let world = World::new();
+    world.sim.run(async {
+        evicted(&world).await;
+        let other = as_stored(&batch(1, &[5; 10]), PARTITION, 10, 77);
+        world.sim.disk().put(log_file(10), &other).unwrap();
+        assert_eq!(run_once(&world).await, (Vec::from_iter(0..30), 0));
+        assert_eq!(logs(&world.sim), [10, 30]);
     });
 }
