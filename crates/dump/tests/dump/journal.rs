@@ -143,6 +143,21 @@ fn records_are_compared_with_their_segments() {
 }
 
 #[test]
+fn records_of_a_former_history_are_not_part_of_the_log() {
+    let (data, mut old) = (Data::new(5), Journal::new());
+    for offset in 2..6 {
+        old.push(1, &batch(0, offset, offset, &[b"old".to_vec()]));
+    }
+    data.scratch.file("journal/1.journal", &old.file());
+    assert_eq!(data.shown(&[], 0), Vec::from_iter(0..10));
+    fs::remove_file(data.scratch.path().join("journal/0.journal")).unwrap();
+    assert_eq!(data.shown(&[], 0), [0, 1, 2, 3]);
+    data.scratch.file(&format!("{PARTITION}/00000000000000000003-1.fork"), &[]);
+    let states = ["in_segment", "not_replayed", "not_replayed", "not_replayed"];
+    assert_eq!(column(&data.report(0)["records"], "state"), json!(states));
+}
+
+#[test]
 fn a_copy_is_read_under_any_name_and_from_a_pipe() {
     let data = Data::new(5);
     let copy = data.scratch.file("copy", &data.journal.file());

@@ -171,9 +171,15 @@ impl Journals {
             }
             all.push((number, result.map_err(OpenError::Journal)?));
         }
+        let newest = newest_timestamps(&all);
         for (number, recovered) in all {
             for (incarnation, replay) in self.judge(number, recovered, model, &live) {
                 if let Some(id) = live.get(&incarnation) {
+                    if replay.last_timestamp().is_some_and(|last| last < newest[&incarnation]) {
+                        // A run has one journal per partition, so this file was put back from an earlier run.
+                        self.damaged.insert(number);
+                        continue;
+                    }
                     self.replaying.extend((replay.batches() > 0).then_some(*id));
                     replays[self.shards.owner(*id)].push((incarnation, replay));
                 } else if !model.has_issued(incarnation) || is_rebuilt {
@@ -455,6 +461,16 @@ impl Journals {
 pub(super) fn files(dir: &DataDir) -> Result<BTreeSet<u32>, IoError> {
     let number = |entry: &fs::DirEntry| parse_journal_file_name(entry.file_name().to_str()?);
     Ok(list(&dir.journals())?.iter().filter_map(number).collect())
+}
+
+/// The timestamp of each incarnation's last batch in any of the `journals`.
+fn newest_timestamps(journals: &[(u32, Recovered)]) -> HashMap<u64, u64> {
+    let mut newest = HashMap::new();
+    for (incarnation, replay) in journals.iter().flat_map(|(_, journal)| &journal.replays) {
+        let known = newest.entry(*incarnation).or_insert(0);
+        *known = replay.last_timestamp().unwrap_or(0).max(*known);
+    }
+    newest
 }
 
 fn is_locked(result: &Result<Recovered, ControlError>) -> bool {

@@ -8,7 +8,7 @@ use corelog::machine::Runtime;
 use corelog::stats::OpenDamage;
 use corelog::streams::rebuild_catalog;
 use corelog::{Ack, Client, PartitionId, Poll, TopicConfig};
-use corelog_format::{BATCH_HEADER_LEN, JOURNAL_RING_AT};
+use corelog_format::{BATCH_HEADER_LEN, JOURNAL_RING_AT, Manifest, SLOT_LEN, segment_file_name};
 use corelog_testkit::wait::until;
 
 use crate::chosen;
@@ -198,6 +198,91 @@ fn a_missing_journal_that_is_put_back_loses_nothing() {
     let (_engine, client) = open(journaled(&dir, 2));
     ledger.append(&client, &parts(4), 1, 100);
     ledger.check(&client);
+}
+
+/// As [`crashed`], but the journals are moved to `away`, next to the data directory.
+fn without_journals(name: &str) -> (PathBuf, Ledger) {
+    let (dir, lost) = crashed(name);
+    fs::rename(dir.join("journal"), dir.with_file_name("away")).unwrap();
+    (dir, lost)
+}
+
+fn put_back(dir: &Path, names: &[&str]) {
+    fs::create_dir_all(dir.join("journal")).unwrap();
+    for name in names {
+        fs::copy(dir.with_file_name("away").join(name), dir.join("journal").join(name)).unwrap();
+    }
+}
+
+#[test]
+fn an_accepted_journal_that_returns_is_replayed_only_where_no_offset_was_reused() {
+    for (shards, has_forks) in [(2, true), (1, true), (2, false)] {
+        let (dir, lost) = without_journals(&format!("journal_returns_{shards}_{has_forks}"));
+        let (engine, client) = open(journaled(&dir, shards).accept_journal_loss(true));
+        let mut ledger = Ledger([(P, lost.0[&P].clone())].into());
+        let reused = [(part(1), 1), (part(2), 3), (part(3), if has_forks { 5 } else { 2 })];
+        for (id, batches) in reused {
+            ledger.append(&client, &[id], batches, 100);
+        }
+        engine.close_blocking().unwrap();
+        // A restored backup has no record of the fork.
+        for path in parts(4).into_iter().filter(|_| !has_forks).map(|id| partition_dir(&dir, id)) {
+            fs::remove_file(path.join(&names(&path, ".fork")[0])).unwrap();
+        }
+        put_back(&dir, &["0.journal", "1.journal"]);
+        let (engine, client) = open(journaled(&dir, shards));
+        ledger.append(&client, &parts(4), 1, 100);
+        ledger.check(&client);
+        assert_eq!((replayed(&engine), journals(&client, |stats| stats.batches)), (3, 4));
+        for (id, _) in reused {
+            let (_, report) = engine.opened().not_clean.iter().find(|it| it.0 == id).unwrap();
+            let report = report.as_ref().unwrap();
+            let bytes: usize = lost.0[&id].iter().map(|sent| sent.bytes.len()).sum();
+            assert_eq!(fs::read(&report.quarantined[0]).unwrap().len(), bytes, "{id}");
+            assert!(report.damage.is_empty(), "{report:?}");
+        }
+    }
+}
+
+#[test]
+fn an_accepted_journal_does_not_continue_a_sealed_or_trimmed_segment() {
+    for is_trimmed in [false, true] {
+        let (dir, _) = without_journals(&format!("journal_returns_sealed_{is_trimmed}"));
+        let (engine, client) = open(journaled(&dir, 2).accept_journal_loss(true));
+        Ledger::default().append(&client, &[P], 1, 100);
+        engine.close_blocking().unwrap();
+        // A seal by age leaves an empty active segment, and retention may then delete the sealed one.
+        let path = partition_dir(&dir, P).join("manifest");
+        let slots = fs::read(&path).unwrap();
+        let (mut manifest, _) =
+            Manifest::pick(&slots[..SLOT_LEN], &slots[SLOT_LEN..]).unwrap().unwrap();
+        (manifest.mark.segment, manifest.mark.position) = (1, 0);
+        manifest.first_offset = is_trimmed.into();
+        fs::write(&path, manifest.encode().repeat(2)).unwrap();
+        fs::write(path.with_file_name(segment_file_name(1)), []).unwrap();
+        put_back(&dir, &["0.journal", "1.journal"]);
+        let (_engine, client) = open(journaled(&dir, 2));
+        let bounds = client.log(P).bounds().wait().unwrap();
+        assert_eq!((bounds.start, bounds.end), (is_trimmed.into(), 1));
+        assert_eq!(names(&partition_dir(&dir, P).join("quarantine"), "").len(), 1);
+    }
+}
+
+#[test]
+fn of_two_journals_with_batches_of_one_partition_the_older_is_quarantined() {
+    for (old, current) in [("0.journal", "1.journal"), ("1.journal", "0.journal")] {
+        let ((dir, _), mut ledger) =
+            (without_journals(&format!("journal_two_{old}")), Ledger::default());
+        let (_engine, client) = open(journaled(&dir, 1).accept_journal_loss(true));
+        ledger.append(&client, &parts(4), 1, 100);
+        let dir = crash_image(&client, &dir, "crashed-again");
+        fs::rename(dir.join("journal/0.journal"), dir.join("journal").join(current)).unwrap();
+        put_back(&dir, &[old]);
+        let (_engine, client) = open(journaled(&dir, 1));
+        ledger.check(&client);
+        let kept = names(&dir.join("journal/quarantine"), "");
+        assert!(kept.len() == 1 && kept[0].starts_with(old), "{kept:?}");
+    }
 }
 
 #[test]

@@ -37,6 +37,11 @@ impl Replay {
         self.entries.len()
     }
 
+    /// The timestamp of its last batch, in microseconds.
+    pub fn last_timestamp(&self) -> Option<u64> {
+        self.entries.last().map(|entry| entry.base_timestamp)
+    }
+
     /// Makes the partition record a fork at its end: the loss of later batches was accepted.
     #[must_use]
     pub fn forked(self) -> Self {

@@ -45,7 +45,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         config: LogConfig,
         synced: Option<Mark>,
     ) -> Result<(Self, OpenReport), OpenError> {
-        let (entries, doubt) = journal.take_over(place.incarnation);
+        let (mut entries, doubt) = journal.take_over(place.incarnation);
         let (opened, mut report) = recover(&shared, &place, &config, &entries, synced).await?;
         let condition = if doubt.is_some() { Condition::JournalLost } else { Condition::Serving };
         let start = Start { condition, ..Start::new(opened) };
@@ -57,7 +57,9 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             let (salt, tears) =
                 (journal.replayed_salt(place.incarnation), &start.opened.records.tears);
             let marks = (start.opened.end, start.opened.unsynced_from);
-            let plan = Plan::new(entries, marks, is_damaged, salt, tears);
+            let superseded = entries.split_off(entries.len() - start.opened.records.superseded);
+            let mut plan = Plan::new(entries, marks, is_damaged, salt, tears);
+            plan.strays.extend(superseded.into_iter().filter(|entry| !entry.bytes.is_empty()));
             Box::pin(Self::replay(shared, journal, place, config, start, plan, &mut report)).await?
         };
         let (inner, bounds) = (&partition.inner, partition.bounds());

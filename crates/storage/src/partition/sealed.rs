@@ -4,19 +4,16 @@
 use std::ops::Range;
 use std::rc::Rc;
 
+use corelog_format::IndexEntry;
 use corelog_format::tier::RemoteSegment;
-use corelog_format::{BatchHeader, IndexEntry};
 use corelog_io::{File, IoError, Open, Platform, found};
 
 use super::Partition;
 use super::files::LogFiles;
 use crate::batch::Answer;
 use crate::resources::FileOf;
-use crate::segment::scanner::{ReadFault, Walker, expect_at};
+use crate::segment::scanner::{Reached, walk_to};
 use crate::segment::set::Facts;
-
-/// Bytes read at once on the way from the last index entry to the segment's end.
-const READ_BYTES: usize = 64 << 10;
 
 /// A sealed segment. Its messages are those from `first_offset` up to, not with, `end_offset`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,15 +54,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
 }
 
 type SizedFile<P> = (Rc<FileOf<P>>, u64);
-
-/// The batch at which a walk has reached its offset.
-pub(super) struct Reached {
-    pub(super) batch: BatchHeader,
-    /// The position after it.
-    pub(super) position: u64,
-    /// The latest timestamp on the way. Another server's timestamps may go back.
-    latest_us: u64,
-}
 
 impl<P: Platform> LogFiles<P> {
     /// The sealed segments that have local files.
@@ -112,31 +100,13 @@ impl<P: Platform> LogFiles<P> {
         Ok((Some(file.1), last.map(|it| it.latest_us)))
     }
 
-    /// Follows sound batches to the end of `offsets`, in the file that begins with them. It starts at
-    /// `hint`, and again at the beginning if that is wrong.
+    /// Calls [`walk_to`] for a file of this log.
     pub(super) async fn walk(
         &self,
         (file, len): &SizedFile<P>,
         offsets: Range<u64>,
         hint: Option<IndexEntry>,
     ) -> Result<Option<Reached>, IoError> {
-        let hint =
-            hint.filter(|it| it.base_offset < offsets.end).map(|it| (it.base_offset, it.position));
-        for (offset, at) in hint.into_iter().chain([(offsets.start, 0)]) {
-            let (expect, mut latest_us) = (expect_at(self.place.partition_id, offset), 0);
-            let mut walker = Walker::new(Rc::clone(file), at, *len, *len, expect, READ_BYTES);
-            loop {
-                let batch = match walker.next().await {
-                    Ok(Some(found)) => found.header,
-                    Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
-                    Ok(None) | Err(_) => break,
-                };
-                latest_us = latest_us.max(batch.base_timestamp);
-                if batch.end_offset().is_none_or(|end| end >= offsets.end) {
-                    return Ok(Some(Reached { batch, position: walker.position(), latest_us }));
-                }
-            }
-        }
-        Ok(None)
+        walk_to(file, *len, self.place.partition_id, offsets, hint).await
     }
 }

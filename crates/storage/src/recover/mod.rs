@@ -99,10 +99,21 @@ pub(crate) async fn open<P: Platform>(
     };
     let (mut report, mut fault) = (OpenReport::default(), None);
     for number in 0..context.rounds_max() {
-        let (survey, marker) = Survey::take(&DirReader::new(&dir)).await?;
+        let reader = DirReader::new(&dir);
+        let (mut survey, marker) = Survey::take(&reader).await?;
+        if survey.has_quarantine && !journaled.is_empty() {
+            survey.read_tears(&reader).await?;
+        }
         if number == 0 {
             report.earlier_damage.extend(&survey.records.damaged);
+            // A replica's history is decided by its cluster.
+            if !context.is_replica
+                && let Some(first) = Box::pin(survey.first_superseded(&reader, &context)).await?
+            {
+                context.journaled = &journaled[..first];
+            }
         }
+        survey.records.superseded = journaled.len() - context.journaled.len();
         let mut executor = Executor::new(&dir, config, marker, &mut report);
         match round(&mut context, survey, &mut executor).await {
             Ok(Some(mut opened)) => {
@@ -146,9 +157,6 @@ async fn round<P: Platform>(
     context.progress.is_creating = survey.is_new;
     if !context.is_replica && survey.lacks_end(context.place) {
         survey.published = Some(Box::pin(published(shared, context.place)).await?);
-    }
-    if survey.has_quarantine && !context.journaled.is_empty() {
-        survey.read_tears(dir).await?;
     }
     let steps = plan::directory::prepare(context, &mut survey, executor.report);
     let is_read_only = context.space == Space::ReadOnly;

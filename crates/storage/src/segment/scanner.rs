@@ -3,8 +3,13 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use corelog_format::{BatchHeader, Expect, Findings, FormatError, FormatErrorKind, Scan, Step};
+use corelog_format::{
+    BatchHeader, Expect, Findings, FormatError, FormatErrorKind, IndexEntry, Scan, Step,
+};
 use corelog_io::{File, IoError, align_down, align_up};
+
+/// Bytes read at once on the way from an index entry to a batch.
+const READ_BYTES: usize = 64 << 10;
 
 /// A batch that verified and continues the log, and the buffer it stands in.
 pub(crate) struct Found<S> {
@@ -151,4 +156,42 @@ impl<F: File> Walker<F> {
         }
         Ok(())
     }
+}
+
+/// The batch at which a walk has reached its offset.
+pub(crate) struct Reached {
+    pub(crate) batch: BatchHeader,
+    /// The position after it.
+    pub(crate) position: u64,
+    /// The latest timestamp on the way. Another server's timestamps may go back.
+    pub(crate) latest_us: u64,
+}
+
+/// Follows sound batches to the end of `offsets`, in the file that begins with them. It starts at
+/// `hint`, and again at the beginning if that is wrong.
+pub(crate) async fn walk_to<F: File>(
+    file: &Rc<F>,
+    len: u64,
+    partition_id: u32,
+    offsets: Range<u64>,
+    hint: Option<IndexEntry>,
+) -> Result<Option<Reached>, IoError> {
+    let hint =
+        hint.filter(|it| it.base_offset < offsets.end).map(|it| (it.base_offset, it.position));
+    for (offset, at) in hint.into_iter().chain([(offsets.start, 0)]) {
+        let (expect, mut latest_us) = (expect_at(partition_id, offset), 0);
+        let mut walker = Walker::new(Rc::clone(file), at, len, len, expect, READ_BYTES);
+        loop {
+            let batch = match walker.next().await {
+                Ok(Some(found)) => found.header,
+                Err(ReadFault::Io(error)) if !error.is_unreadable() => return Err(error),
+                Ok(None) | Err(_) => break,
+            };
+            latest_us = latest_us.max(batch.base_timestamp);
+            if batch.end_offset().is_none_or(|end| end >= offsets.end) {
+                return Ok(Some(Reached { batch, position: walker.position(), latest_us }));
+            }
+        }
+    }
+    Ok(None)
 }

@@ -75,8 +75,7 @@ impl<'a> Listing<'a> {
                 None => vec![State::Unknown; records.len()],
                 Some(None) => vec![State::NoPartition; records.len()],
                 Some(Some((Partition { dir, .. }, durable))) => {
-                    let end = records.iter().map(end_offset).max().unwrap_or(0);
-                    let mut replay = Replay::begin(session, dir, durable, end)?;
+                    let mut replay = Replay::begin(session, dir, durable, records)?;
                     records.iter().map(|record| replay.step(journal, record)).collect()
                 }
             };
@@ -206,7 +205,7 @@ impl Part<'_> {
             (State::InSegment, " also in the segment"),
             (State::JournalOnly, " only in the journal"),
             (State::Lost, " lost"),
-            (State::NotReplayed, " torn or after a torn batch"),
+            (State::NotReplayed, " torn, after a torn batch, or superseded"),
             (State::NoPartition, " of a partition that is deleted, purged or without a manifest"),
             (State::Unknown, ""),
         ] {

@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::file::Journal;
 use super::set::Journals;
+use super::superseded::superseded_from;
 use crate::failure::{Failure, Shown, is_missing};
 use crate::scan::durable::{self, Durable};
 use crate::scan::walk::{Event, Flow, Start, walk_from};
@@ -28,7 +29,7 @@ pub(crate) enum State {
     JournalOnly,
     /// It was synced, is damaged, and no segment has it.
     Lost,
-    /// It is torn, or follows a torn batch of its partition.
+    /// It is torn, follows a torn batch of its partition, or belongs to a former history.
     NotReplayed,
     /// No manifest has its incarnation: the partition was deleted or purged, or its manifest is lost.
     NoPartition,
@@ -59,19 +60,21 @@ pub(crate) struct Replay {
     lost: Vec<Range<u64>>,
     /// Where earlier replays have ended the log.
     tears: Vec<JournalTear>,
+    /// Records that end above this offset belong to a former history.
+    superseded_from: Option<u64>,
 }
 
 impl Replay {
-    /// Finds where the segments in `dir` end, unless the mark is at or above `records_end`.
+    /// Finds where the segments in `dir` end, unless the mark covers all `records`.
     pub(crate) fn begin(
         session: &mut Session,
         dir: &Path,
         durable: &Durable,
-        records_end: u64,
+        records: &[JournalRecord],
     ) -> Result<Replay, Failure> {
         let mut end = durable.mark().map_or(0, |mark| mark.next_offset);
-        if end < records_end {
-            let access = Access { progress: false, ..session.access };
+        let access = Access { progress: false, ..session.access };
+        if records.iter().any(|record| end < end_offset(record)) {
             match walk_from_mark(dir, durable, access, &mut end) {
                 Err(failure) if !failure.is_not_found() => session.fail(failure)?,
                 _ => {}
@@ -83,14 +86,23 @@ impl Replay {
             Err(error) if is_missing(&error) => {}
             Err(error) => session.fail(Failure::io(&quarantine, "list")(error))?,
         }
-        let tears =
+        let tears: Vec<_> =
             kept.iter().filter_map(|file| JournalTear::parse(file.file_name().to_str()?)).collect();
-        Ok(Replay { segments_end: end, next: end, lost: Vec::new(), tears })
+        let superseded_from =
+            match superseded_from(dir, durable, access, records, !tears.is_empty()) {
+                Ok(offset) => offset,
+                Err(failure) if failure.is_not_found() => None,
+                Err(failure) => session.fail(failure).map(|()| None)?,
+            };
+        Ok(Replay { segments_end: end, next: end, lost: Vec::new(), tears, superseded_from })
     }
 
     /// The state of the partition's next record.
     pub(crate) fn step(&mut self, journal: &Journal, record: &JournalRecord) -> State {
         let (base, end) = (record.base_offset, end_offset(record));
+        if self.superseded_from.is_some_and(|offset| end > offset) {
+            return State::NotReplayed;
+        }
         if end <= self.segments_end {
             return State::InSegment;
         }
@@ -233,9 +245,10 @@ impl Backlog {
             }
             return Ok(backlog);
         };
-        let ends = journals.records_of(incarnation).map(|(_, record)| end_offset(record));
-        let mut replay = Replay::begin(session, &partition.dir, &durable, ends.max().unwrap_or(0))?;
-        for (journal, record) in journals.records_of(incarnation) {
+        let Some(journal) = journals.newest_of(incarnation) else { return Ok(backlog) };
+        let records = journal.records_of(incarnation);
+        let mut replay = Replay::begin(session, &partition.dir, &durable, records)?;
+        for record in records {
             if replay.step(journal, record) == State::JournalOnly {
                 backlog.records.push((Rc::clone(journal), record.clone()));
             }

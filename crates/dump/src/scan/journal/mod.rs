@@ -6,3 +6,4 @@ pub(crate) mod feed;
 pub(crate) mod file;
 pub(crate) mod merge;
 pub(crate) mod set;
+mod superseded;

@@ -119,6 +119,13 @@ impl Journals {
         })
     }
 
+    /// The journal that a partition replays. Any other with records of it was put back from an earlier run.
+    pub(crate) fn newest_of(&self, incarnation: u64) -> Option<&Rc<Journal>> {
+        self.all
+            .iter()
+            .max_by_key(|it| it.records_of(incarnation).last().map(|last| last.base_timestamp))
+    }
+
     pub(crate) fn has_records(&self) -> bool {
         self.all.iter().any(|journal| !journal.ring.records.is_empty())
     }

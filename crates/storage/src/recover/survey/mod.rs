@@ -3,6 +3,7 @@
 mod altered;
 pub(super) mod bucket;
 pub(super) mod resync;
+mod superseded;
 pub(super) mod torn;
 pub(super) mod walk;
 
@@ -13,7 +14,7 @@ use std::ops::Range;
 use corelog_format::tier::{Fork, MANIFEST_COPY_FILE, RemoteManifest};
 use corelog_format::{
     FileKind, JournalTear, Mark, QUARANTINE_DIR, SegmentNote, gap_file_name, index_file_name,
-    parse_file_name, parse_gap_file_name, segment_file_name,
+    parse_file_name, parse_gap_file_name, parse_generation_file_name, segment_file_name,
 };
 use corelog_io::{File, IoError, Platform, found};
 
@@ -34,6 +35,8 @@ pub(crate) struct Records {
     pub(crate) forks: Vec<Fork>,
     /// Where earlier replays have ended the log. Read only if there is something to replay.
     pub(crate) tears: Vec<JournalTear>,
+    /// The number of batches at the end of the journal that belong to a former history.
+    pub(crate) superseded: usize,
     /// Offsets in segments that were found damaged.
     pub(crate) damaged: BTreeSet<u64>,
     /// Evicted segments that have a file: an eviction was interrupted, or an operator has put it back.
@@ -146,6 +149,7 @@ impl Survey {
             _ if let Some(fork) = Fork::parse(name) => records.forks.push(fork),
             _ if let Some(gap) = parse_gap_file_name(name) => records.gaps.push(gap),
             _ if !is_file => return false,
+            _ if parse_generation_file_name(name).is_some() => {}
             MANIFEST_FILE | copy::TEMPORARY_FILE => {}
             MANIFEST_COPY_FILE => self.has_copy = true,
             CONSUMERS_TEMPORARY => records.offsets.temporary = true,

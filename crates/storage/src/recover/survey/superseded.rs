@@ -1,0 +1,78 @@
+//! Finds the journaled batches whose offsets the log has issued again, as it does after an accepted loss.
+//!
+//! Within one history, timestamps ascend with offsets. A journal is therefore of a former history if the log has
+//! a batch at or before one of its offsets that is newer than all of its batches.
+
+use std::rc::Rc;
+
+use corelog_io::{File, IoError, Platform, found};
+
+use super::Survey;
+use crate::dir::DirReader;
+use crate::dir::manifest::Bounds;
+use crate::journal::backlog::Entry;
+use crate::recover::plan::Context;
+use crate::resources::scheduler::close_last;
+use crate::segment::scanner::walk_to;
+
+impl Survey {
+    /// The index of the first journaled batch of a former history. It reads only if the log has a fork.
+    pub(in crate::recover) async fn first_superseded<P: Platform>(
+        &self,
+        dir: &DirReader<'_, P>,
+        &Context { journaled, config, .. }: &Context<'_>,
+    ) -> Result<Option<usize>, IoError> {
+        let Some((first, last)) = journaled.first().zip(journaled.last()) else { return Ok(None) };
+        let mut forks = Vec::from_iter(self.records.forks.iter().map(|fork| fork.offset));
+        forks.sort_unstable();
+        for fork in forks.into_iter().filter(|fork| *fork < last.end_offset()) {
+            let reissued_us = match self.timestamp_at(dir, fork, config.index_step).await? {
+                None if first.base_offset <= fork => self.timestamp_after_removed(fork),
+                stored => stored,
+            };
+            if reissued_us > Some(last.base_timestamp) {
+                return Ok(journaled.iter().position(|entry| entry.end_offset() > fork));
+            }
+        }
+        Ok(self.contradicts_mark(last).then_some(0))
+    }
+
+    /// The timestamp of the batch that holds `offset`, if a local segment has it intact.
+    async fn timestamp_at<P: Platform>(
+        &self,
+        dir: &DirReader<'_, P>,
+        offset: u64,
+        index_step: u64,
+    ) -> Result<Option<u64>, IoError> {
+        let Some(&segment) = self.logs.iter().rfind(|log| **log <= offset) else { return Ok(None) };
+        let hint = dir.index(segment, index_step).await.at_offset(offset);
+        let Some(file) = found(dir.open(&self.file_name(segment)).await)? else { return Ok(None) };
+        let (len, file) = (file.len().await?, Rc::new(file));
+        let reached =
+            walk_to(&file, len, dir.place.partition_id, segment..offset + 1, hint).await?;
+        close_last(Some(file)).await?;
+        Ok(reached.map(|reached| reached.batch.base_timestamp))
+    }
+
+    /// The timestamp of the last durable batch, if the batch at `offset` was evicted or trimmed.
+    fn timestamp_after_removed(&self, offset: u64) -> Option<u64> {
+        let Bounds { local_start, mark, .. } = self.bounds?;
+        // A segment that was started after a loss has only an upper bound in its mark.
+        let may_follow_loss = !self.records.damaged.is_empty()
+            || !self.logs.contains(&mark.segment)
+            || self.records.forks.iter().any(|fork| fork.offset >= mark.next_offset);
+        (offset < local_start && (mark.position > 0 || !may_follow_loss))
+            .then_some(mark.last_timestamp)
+    }
+
+    /// True if the journal's `last` batch reaches the durable mark, but is older than the batch there. This
+    /// needs no fork, which a restored backup lacks. A recorded tear explains such a batch too.
+    fn contradicts_mark(&self, last: &Entry) -> bool {
+        self.records.tears.is_empty()
+            && self.mark().is_some_and(|mark| {
+                mark.position > 0
+                    && last.end_offset() >= mark.next_offset
+                    && last.base_timestamp < mark.last_timestamp
+            })
+    }
+}
