@@ -92,8 +92,10 @@ impl Load {
     async fn round(&mut self) {
         let (client, number, s) = (&self.client, self.rounds, id("s"));
         let (to, text, me) = (Partitioning::partition_id(0), payload(number), Consumer::default());
+        // A stored offset of 0 holds the first batch only if it has a second message.
+        let batch = vec![text.as_str(); if number == 0 { 2 } else { 1 }];
         for topic in ["lasting", "held", "expiring"].map(id) {
-            retry(async || client.send_messages(&s, &topic, &to, &mut messages(&[&text])).await)
+            retry(async || client.send_messages(&s, &topic, &to, &mut messages(&batch)).await)
                 .await;
         }
         let store = async |topic, offset| {
