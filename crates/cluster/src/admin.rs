@@ -13,6 +13,7 @@ use crate::action::{Action, Step};
 use crate::entry::{Command, Level, Outcome};
 use crate::net::{Reply, Request, levels, request};
 use crate::shared::{Running, Shared};
+use crate::store::WAITING;
 use crate::{Addresses, Member, Role, Status, monitor, moves};
 
 const STEP_TIME: Duration = Duration::from_secs(5);
@@ -38,6 +39,10 @@ pub(crate) async fn answer(shared: &Shared, action: Action, is_repeated: bool) -
         }
         (Action::ForceInit, Some(node), _) if node.store.state().own.cluster.is_some() => {
             force_init(&node, &status)
+        }
+        (Action::ForceInit, None, _) if status.problem.iter().any(|it| it.contains(WAITING)) => {
+            shared.is_forced.store(true, Ordering::Relaxed);
+            blocked()
         }
         (Action::Status, node, Some(_)) if is_repeated => report(node.as_deref(), &status),
         (_, node, Some(leader)) => {

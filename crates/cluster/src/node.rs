@@ -204,7 +204,11 @@ impl Thread {
             let peers = Peers::new(shared.options.credentials.clone(), shared.timing());
             let (client, record) = (shared.client.clone(), Arc::clone(&this.record));
             let store = Store::open(client, wal.client(), &dir, record, peers, is_forced).await?;
-            if is_forced {
+            if is_forced && store.is_receiving() && !store.is_suspect() {
+                return Err(io::Error::other(
+                    "it has not caught up from a snapshot; choose another",
+                ));
+            } else if is_forced {
                 return store.secede(shared.options.addresses.clone()).await;
             }
             let gauge = Gauge::new(&shared.options.data).measure(&store, &shared.space).await?;

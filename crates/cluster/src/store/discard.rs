@@ -116,11 +116,6 @@ impl Store {
                         return self.finish_fork(life).await;
                     }
                 }
-                (Err(ControlError::Log(LogError::Visible { visible, .. })), Discard::Stale)
-                    if visible > end =>
-                {
-                    end = visible
-                }
                 (Err(error), _) => return Err(failed(life)(error)),
             }
         }
@@ -137,6 +132,9 @@ impl Store {
             return Ok(());
         }
         self.flush(&[life]).await?;
+        // Evicted batches are committed, and stay in the bucket.
+        let bounds = retry(|| self.client.log(life.id()).bounds()).await.map_err(failed(life))?;
+        next = next.max(bounds.local_start);
         let mut copy = Draft { dir: self.quarantine.lock().await.dir(life.id()), span: None };
         while next < held {
             match self.read_local(life, next, READ_BYTES).await? {

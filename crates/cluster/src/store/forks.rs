@@ -1,7 +1,7 @@
 //! Records where a partition's log has left the history that an earlier copy of its directory may hold.
 //!
 //! A log forks when it is truncated, and when it continues without batches that it once held. Each fork has
-//! the next generation number. The cluster's folder records the fork first, and the partition's directory
+//! a higher generation number. The cluster's folder records the fork first, and the partition's directory
 //! gets the number once it holds nothing of the abandoned history. A directory with a lower number is
 //! stale from the fork's offset on. Both records are names of empty files.
 
@@ -16,9 +16,9 @@ use corelog::{PartitionId, Quarantine, durable};
 use super::Store;
 use super::calls::failed;
 use super::state::Track;
-use crate::DIRECTORY;
 use crate::entry::Life;
 use crate::sync::blocking;
+use crate::{DIRECTORY, clock};
 
 const NAME: &str = "forks";
 /// The oldest forks of a partition are merged beyond this number.
@@ -123,7 +123,9 @@ impl Store {
     /// Declares every copy of the partition's directory stale from `offset` on, including the current one.
     pub(super) async fn begin_fork(&self, life: Life, offset: u64) -> io::Result<()> {
         let generation = self.generation(life).await?.max(self.latest_generation(life));
-        self.record_fork(life, Fork { generation: generation.saturating_add(1), offset }).await
+        // An absent directory may have a generation whose record was lost with the cluster's folder.
+        let generation = generation.saturating_add(1).max(clock::now_us());
+        self.record_fork(life, Fork { generation, offset }).await
     }
 
     /// Marks the partition's directory as the current one.

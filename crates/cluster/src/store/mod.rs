@@ -89,6 +89,7 @@ pub(crate) use copies::{Fetched, whole_batches};
 pub(crate) use history::History;
 pub(crate) use shortened::mark_lost;
 pub(crate) use wal_files::{NAME as WAL_DIRECTORY, open as open_wal};
+pub(crate) use witnesses::WAITING;
 pub(crate) use writer::REFERENCE_BYTES;
 
 use self::state::{State, Track};

@@ -64,8 +64,9 @@ impl<'s> Proof<'s> {
     /// Besides storage errors: the log differs, and only a peer that is unavailable can tell from where.
     pub(super) async fn check(&self, life: Life, bounds: LogBounds) -> io::Result<()> {
         let store = self.store;
-        // What is visible was proven by an earlier run on this engine.
-        let proven = bounds.visible.max(store.with_track(life, |track| track.start));
+        // An earlier run has proven what is visible or evicted.
+        let proven =
+            bounds.visible.max(bounds.local_start).max(store.with_track(life, |track| track.start));
         let (stale_from, mut end) = (store.stale_from(life).await?, bounds.end);
         if let Some(fork) = stale_from {
             end = self.first_unproven(life, fork.max(proven)..end).await?;
@@ -126,7 +127,7 @@ impl<'s> Proof<'s> {
         let last = self.entries.get(&life).and_then(|it| it.last()).filter(|_| are_entries_sound);
         let named = last.map_or(store.with_track(life, |it| it.committed), |it| it.end.offset);
         let mut end = offsets.end;
-        // Damage is left to repair, and only committed batches are evicted to a store that may be down.
+        // An unreadable batch is left to repair.
         while end.min(named) > offsets.start
             && let Ok(Fetched::Batches(found)) = store.read_local(life, end.min(named) - 1, 1).await
         {
@@ -140,7 +141,7 @@ impl<'s> Proof<'s> {
                 {
                     return Err(failed(life)(format!(
                         "its messages differ from the cluster's, so this node is {WAITING}; start \
-                         the other nodes, or stop this one and move the partition's directory away"
+                         the other nodes, or run `--cluster force-init` if they are lost"
                     )));
                 }
                 _ => break,

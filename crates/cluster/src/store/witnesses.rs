@@ -11,7 +11,7 @@ use crate::net::peers::{Query, Response};
 
 /// Part of the error of a node that waits for a peer. The node refuses requests with that error, by
 /// which other nodes recognise its state, so the text must not change.
-pub(super) const WAITING: &str = "waiting for another node to confirm its history";
+pub(crate) const WAITING: &str = "waiting for another node to confirm its history";
 
 /// Why no peer has supplied a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,10 +71,11 @@ impl<'s> Witnesses<'s> {
                 }
             }
         }
-        let is_down = self.failed.values().any(|is_waiting| !is_waiting);
-        // If other nodes wait too, there may be no leader from which a peer could catch up.
-        let may_catch_up = is_behind && self.failed.is_empty();
-        match !is_deleted && (is_down || may_catch_up) {
+        let waiting = self.failed.values().filter(|is_waiting| **is_waiting).count();
+        let is_down = waiting < self.failed.len();
+        // A waiting majority would block the cluster for ever.
+        let is_majority = 2 * (waiting + 1) > self.store.peers.ids().len() + 1;
+        match (is_down || is_behind) && !is_deleted && !is_majority {
             true => Err(Unanswered::ForNow),
             false => Err(Unanswered::ForGood),
         }

@@ -14,6 +14,8 @@ use crate::error::TrimError;
 pub struct LogBounds {
     /// The first retained offset.
     pub start: u64,
+    /// The messages below this offset were evicted or deleted, and cannot be truncated.
+    pub local_start: u64,
     /// Polls see the messages below this offset.
     pub visible: u64,
     /// The `base_offset` that the next batch must have.
@@ -28,6 +30,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let last_timestamp = self.inner.appender.borrow().last_timestamp();
         LogBounds {
             start: self.watermarks().start(),
+            local_start: self.inner.files.local_start(),
             visible: self.readable_end(),
             end: self.watermarks().appended(),
             last_timestamp,

@@ -77,6 +77,19 @@ fn format_6_keeps_its_starts_and_its_suspect_mark() {
 }
 
 #[test]
+fn stored_forks_tell_the_current_volume_from_a_stale_one() {
+    let mut nodes = Nodes::from_fixture("forks.tar.gz", "closed");
+    nodes.start(0);
+    nodes.assert_serves(0..2);
+    assert!(!nodes.stop(0).contains("file_ignored"));
+    fs::remove_dir_all(nodes.path("0/streams")).unwrap();
+    fs::rename(nodes.path("stale-streams"), nodes.path("0/streams")).unwrap();
+    nodes.start(0);
+    nodes.await_log(0, "00000000000000000001.stale-2-");
+    assert_eq!(nodes.consume(1), (vec![], 4011));
+}
+
+#[test]
 fn a_sole_member_gives_up_a_directory_and_reuses_no_offset() {
     let mut nodes = Nodes::new();
     nodes.form(1);

@@ -206,6 +206,8 @@ async fn a_sole_member_gives_up_only_a_tail_that_is_contradicted() {
     assert_eq!(mount(node.image(), &volume).open().await.readable().await, [1, 0, 0]);
     // A directory from a backup has no generation.
     let image = node.image();
-    fs::remove_file(image.path(PARTITION).join("00000000000000000001.generation")).unwrap();
+    let mut files = fs::read_dir(image.path(PARTITION)).unwrap().map(|it| it.unwrap().path());
+    fs::remove_file(files.find(|it| it.extension() == Some("generation".as_ref())).unwrap())
+        .unwrap();
     assert_eq!(image.open().await.readable().await, [1, 2, 3]);
 }
