@@ -19,12 +19,17 @@ impl<P: Platform> Round<'_, P> {
         is_lost: bool,
     ) -> Result<(), TierError> {
         let Round { log, tier, remote, .. } = *self;
-        if stored.is_ended || remote.is_known() {
+        // If the write after a fall-back has failed, the bucket still lists the missing upload.
+        let is_later = |theirs: &RemoteSegment| {
+            log.listed(theirs.base).is_some_and(|ours| identity(&ours) < identity(theirs))
+        };
+        let is_repeated = remote.is_known();
+        if stored.is_ended || (is_repeated && !stored.segments.iter().any(is_later)) {
             return Ok(());
         }
         let mut listing = Listing::take(&*tier.store, stored.incarnation).await?;
         listing.evicted_end = remote.local_start.get();
-        listing.gaps().for_each(|(_, gap)| log.gaps.record(gap));
+        listing.gaps().filter(|_| !is_repeated).for_each(|(_, gap)| log.gaps.record(gap));
         let mut all =
             RemoteManifest { segments: union(stored, &remote.known.borrow()), ..stored.clone() };
         all.trim(remote.known.borrow().start);
@@ -34,6 +39,9 @@ impl<P: Platform> Round<'_, P> {
             if identity(earlier) < identity(missing) {
                 self.fall_back(stored, missing, *earlier);
             }
+        }
+        if is_repeated {
+            return Ok(());
         }
         self.extend(&listing, &mut all).await?;
         if is_lost && !listing.logs_from(all.end(), all.generation).is_empty() {

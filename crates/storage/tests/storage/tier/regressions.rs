@@ -88,8 +88,13 @@ fn evicted_objects_of_an_earlier_generation_outlive_an_outdated_manifest() {
 /// The manifest is from before a rebuild kept the earlier upload and deleted the later one.
 #[test]
 fn an_earlier_upload_replaces_a_missing_one_that_an_outdated_manifest_lists() {
-    for is_copy_outdated in [false, true] {
+    for (is_copy_outdated, mut write_fails) in [(false, false), (true, false), (false, true)] {
         let (world, model) = evicted();
+        world.store.set_rule(move |op, key| {
+            let is_write = op == StoreOp::PutIf && key.ends_with("manifest");
+            (is_write && std::mem::take(&mut write_fails))
+                .then_some(StoreFault::Fail(Duration::ZERO))
+        });
         let (mut outdated, uploaded) = (world.manifest(), world.manifest().segments);
         outdated.segments[1].attempt += 100;
         store_manifest(&world, &outdated);
