@@ -55,7 +55,12 @@ def tiered_backup() -> None:
     shell.run(RUNBOOK.block("Backup and restore"))
     client.send("late", seal=True)
     client.wait_metric("corelog_tier_evicted_segments_total", lambda count: count == 2)
-    shell.run(RUNBOOK.block("Backup and restore", 2))
+    restore = RUNBOOK.block("Backup and restore", 2)
+    # An operator's shell continues after a failure. The take-over refuses an empty bucket.
+    shell.run("install -d -m 777 /mnt/empty")
+    shell.run(f"set +e\nCORELOG_TIER=/mnt/empty\n{restore}", status=1)
+    shell.run("rm -r $DATA.old")
+    shell.run(restore)
     expect_recovery("evicted late")
 
 
