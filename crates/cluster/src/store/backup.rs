@@ -11,17 +11,20 @@ use super::checkpoint::{Checkpoint, NAMES};
 use super::forks::may_be_stale;
 use super::identity::Identity;
 use super::witnesses::WAITING;
-use crate::{Cluster, DIRECTORY};
+use crate::{Cluster, DIRECTORY, Role};
 
-/// How long a backup waits for a running node to apply the entries that it knows to be committed.
+/// How long a backup waits for a running node to find a leader and apply the committed entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// What the cluster's state in `data` requires of a backup that begins after this call. `client` belongs
 /// to the engine of `data`, and `cluster` to its node if that is running. Blocks.
 pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
-    let is_current = cluster.is_none_or(catches_up);
     let dir = data.join(DIRECTORY);
+    let is_outside = Identity::load(&dir).is_some_and(|it| it.cluster.is_none());
+    let is_current = !is_outside && cluster.is_none_or(catches_up);
+    // Entries can complete an interrupted snapshot, which the files show only after the next checkpoint.
+    let is_receiving = cluster.and_then(|it| it.0.running()).map(|node| node.store.is_receiving());
     let identity = Identity::load(&dir);
     let copies = NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
     let checkpoint = copies.max_by_key(Checkpoint::index);
@@ -32,13 +35,13 @@ pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster
             client.catalog().streams().is_empty().then_some("is empty and in no cluster")
         }
         Some(it) if it.is_suspect || it.checkpointed > index => Some("may have lost entries"),
-        Some(it) if checkpoint.is_none() || it.staging_until > index => {
+        Some(it) if checkpoint.is_none() || is_receiving.unwrap_or(it.staging_until > index) => {
             Some("has not received its whole snapshot")
         }
         _ if is_unproven(data, client, cluster) => {
             Some("may hold messages of an abandoned history")
         }
-        _ => (!is_current).then_some("is catching up"),
+        _ => (!is_current).then_some("has not caught up with a leader"),
     };
     let mut expected = Expected::default();
     expected.warning = problem
@@ -62,12 +65,16 @@ fn is_unproven(data: &Path, client: &Client, cluster: Option<&Cluster>) -> bool 
 }
 
 fn catches_up(cluster: &Cluster) -> bool {
-    let (began, first) = (Instant::now(), cluster.status());
-    while cluster.status().applied < first.applied + first.lag {
-        if began.elapsed() >= CATCH_UP_TIMEOUT {
-            return false;
+    let (began, mut committed) = (Instant::now(), None);
+    loop {
+        let status = cluster.status();
+        // Only a member that hears from a leader knows its lag.
+        let is_known = status.role != Role::None && status.leader().is_some();
+        committed = committed.or(is_known.then_some(status.applied + status.lag));
+        let is_current = committed.is_some_and(|it| status.applied >= it);
+        if is_current || began.elapsed() >= CATCH_UP_TIMEOUT {
+            return is_current;
         }
         thread::sleep(CHECK_EVERY);
     }
-    true
 }

@@ -225,7 +225,7 @@ fn prepare(from: &DataDir, to: &Path) -> Result<DataDir, BackupError> {
     {
         return Err(BackupError::InsideData { path });
     }
-    if list(&path)?.iter().any(|entry| entry.file_name() != "lost+found") {
+    if !list(&path)?.is_empty() {
         return Err(BackupError::NotEmpty { path });
     }
     let is_new = !path.exists();

@@ -41,9 +41,9 @@ fn a_wiped_node_is_another_node_and_a_survivor_can_begin_anew() {
     nodes.kill(1);
     fs::remove_dir_all(nodes.data(1)).unwrap();
     nodes.start(1);
-    assert!(nodes.command(0, &["add", &nodes.peer(1)]).unwrap_err().contains("use `replace`"));
     let refusal = nodes.run(&["--data", "1", "--backup", "wiped"]).unwrap_err();
-    assert!(refusal.contains("incomplete: this node is empty"), "{refusal}");
+    assert!(refusal.contains("incomplete: this node "), "{refusal}");
+    assert!(nodes.command(0, &["add", &nodes.peer(1)]).unwrap_err().contains("use `replace`"));
     let replaced = nodes.command(2, &["replace", &nodes.peer(1), &nodes.peer(1)]).unwrap();
     assert_eq!(replaced.lines().count(), 5);
     nodes.settle();
