@@ -22,7 +22,8 @@ impl Events {
             WARN,
             {},
             "this data directory has used an object store, and none is configured; nothing is \
-             uploaded, and polls of evicted messages fail"
+             uploaded, and polls of evicted messages fail; \
+             if this directory is a backup, fenced or outdated, retention is suspended too"
         );
     }
 

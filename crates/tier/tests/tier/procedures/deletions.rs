@@ -146,3 +146,18 @@ fn a_hand_over_leaves_the_objects_that_the_service_keeps_for_backups() {
     let after = bucket(&place);
     assert_eq!(kept.iter().filter(|key| after.contains_key(*key)).count(), 2, "{after:?}");
 }
+
+#[test]
+fn a_self_contained_backup_takes_the_retention_of_the_bucket() {
+    let place = backed_up();
+    upload(&place, "old");
+    offline(&place, "old", |client| {
+        client.backup_self_contained(place.path("whole"), Some(&tier(&place))).wait().unwrap();
+    });
+    offline(&place, "whole", |client| {
+        set_expiry(client, "1us");
+        until("the expiry", || client.log(P).bounds().wait().unwrap().start, |it| *it == 6);
+    });
+    take(&place, "whole").unwrap();
+    check(&through_bucket(&place, "whole").1, P, 0..6, 1);
+}

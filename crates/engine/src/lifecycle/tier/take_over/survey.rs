@@ -161,8 +161,8 @@ impl Survey {
                 !is_stale && !self.has_older_catalog()
             }
             _ if self.is_unconfirmed() => true,
-            Some(_) => false,
-            None => !self.is_behind(),
+            // This includes a self-contained backup, which has no record of ownership.
+            _ => false,
         };
         if is_local { Side::Local } else { Side::Bucket }
     }
