@@ -68,8 +68,12 @@ fn catches_up(cluster: &Cluster) -> bool {
     let (began, mut committed) = (Instant::now(), None);
     loop {
         let status = cluster.status();
-        // Only a member that hears from a leader knows its lag.
-        let is_known = status.role != Role::None && status.leader().is_some();
+        // Only a member that hears from a leader, or leads a majority, knows its lag.
+        let is_known = match status.role {
+            Role::None => false,
+            Role::Leader => cluster.serves(),
+            Role::Follower | Role::Learner => status.leader().is_some(),
+        };
         committed = committed.or(is_known.then_some(status.applied + status.lag));
         let is_current = committed.is_some_and(|it| status.applied >= it);
         if is_current || began.elapsed() >= CATCH_UP_TIMEOUT {
