@@ -115,13 +115,14 @@ pub(crate) const QUARANTINE: &str = corelog_format::QUARANTINE_DIR;
 
 /// Files beside the segments of a partition that are known, so that nobody is told about them.
 /// `quarantine` holds what recovery put aside: copies, and no part of the log.
-const KNOWN_IN_PARTITION: [&str; 12] = [
+const KNOWN_IN_PARTITION: [&str; 13] = [
     "manifest",
     "tier-manifest",
     "tier-manifest.tmp",
     "segment.tmp",
     "repair.tmp",
     "consumer_offsets",
+    "consumer_offsets.partial",
     "consumer_offsets.tmp",
     "offsets",
     QUARANTINE,

@@ -25,8 +25,9 @@ use crate::data_dir::{Contents, DataDir, create_dirs, durable, list, sync_dir};
 use crate::observe::Events;
 
 /// What a partition's directory holds besides segments, gap records and the manifest.
-const OWN_NAMES: [&str; 6] = [
+const OWN_NAMES: [&str; 7] = [
     "consumer_offsets",
+    "consumer_offsets.partial",
     "consumer_offsets.tmp",
     "offsets",
     corelog_format::QUARANTINE_DIR,
@@ -288,6 +289,7 @@ fn empty_in_place(dir: &Path) -> Result<(), IoError> {
         parse_file_name(name).is_some()
             || parse_gap_file_name(name).is_some()
             || corelog_format::SegmentNote::parse(name).is_some()
+            || corelog_format::parse_generation_file_name(name).is_some()
             || name.ends_with(".fork")
             || OWN_NAMES.contains(&name)
     };

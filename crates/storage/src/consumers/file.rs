@@ -18,6 +18,8 @@ use crate::resources::{FileOf, Shared};
 pub(crate) const CONSUMERS_FILE: &str = "consumer_offsets";
 /// The next one, while it is made.
 pub(crate) const CONSUMERS_TEMPORARY: &str = "consumer_offsets.tmp";
+/// An empty file that marks [`CONSUMERS_FILE`] as lacking offsets which the bucket has yet to restore.
+pub(crate) const CONSUMERS_PARTIAL: &str = "consumer_offsets.partial";
 /// Where the reference server keeps its own: a directory for consumers, one for groups.
 pub(crate) const REFERENCE_DIR: &str = "offsets";
 
@@ -62,6 +64,8 @@ pub(crate) struct Listed {
     pub(crate) own: bool,
     /// [`CONSUMERS_TEMPORARY`]: the name of the file may not be durable.
     pub(crate) temporary: bool,
+    /// [`CONSUMERS_PARTIAL`].
+    pub(crate) partial: bool,
     /// [`REFERENCE_DIR`].
     pub(crate) reference: bool,
 }
@@ -69,7 +73,7 @@ pub(crate) struct Listed {
 impl Listed {
     /// Nobody has looked.
     pub(crate) const PERHAPS: Listed =
-        Listed { is_retry: true, own: true, temporary: false, reference: true };
+        Listed { is_retry: true, own: true, temporary: false, partial: false, reference: true };
 }
 
 /// Reads what is stored in `dir`, as far as it is `listed` there: of ten thousand partitions most

@@ -27,7 +27,7 @@ use crate::consumer_key::ConsumerKey;
 use crate::signal::{Promise, Signal};
 
 pub use error::OffsetError;
-pub(crate) use file::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, REFERENCE_DIR};
+pub(crate) use file::{CONSUMERS_FILE, CONSUMERS_PARTIAL, CONSUMERS_TEMPORARY, REFERENCE_DIR};
 pub(crate) use file::{Found, Listed, Table, load};
 pub(crate) use store::{Owner, StoresOffsets};
 pub(crate) use unread::RereadsOffsets;
@@ -52,6 +52,8 @@ struct State {
     /// Where the log ended when it was opened: what is above was stored for messages that are gone.
     end: u64,
     groups: Groups,
+    /// [`CONSUMERS_PARTIAL`] exists.
+    is_marked_partial: bool,
     /// Number of the last change, and of the last one that is durable.
     changed: u64,
     stored: u64,
@@ -66,11 +68,12 @@ struct State {
 }
 
 impl Consumers {
-    /// What was found at the opening of a log whose messages end at `end`, and whether it has to be
+    /// Takes what startup has found for a log whose messages end at `end`. Also returns whether that must be
     /// stored before the log is used.
-    pub(crate) fn new(found: Found, table: Table, end: u64) -> (Self, bool) {
+    pub(crate) fn new(found: Found, table: Table, listed: Listed, end: u64) -> (Self, bool) {
         // The lowest durable offset is unknown so far.
         let mut state = State { table, end, lowest_stored: Some(0), ..State::default() };
+        state.is_marked_partial = listed.partial;
         let must = state.take_over(found) == Some(true);
         let state = RefCell::new(state);
         (Consumers { state, hurry: Rc::default(), idle: Rc::default() }, must)

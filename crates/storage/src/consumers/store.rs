@@ -3,10 +3,10 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use corelog_format::{ConsumerKind, OffsetTable};
+use corelog_format::{ConsumerKind, OffsetEntry, OffsetTable};
 use corelog_io::{Clock, IoError, Platform};
 
-use super::{Consumers, OffsetError, State, Table};
+use super::{CONSUMERS_PARTIAL, Consumers, OffsetError, State, Table};
 use crate::batch::Ack;
 use crate::canary::{self, Canary};
 use crate::consumer_key::ConsumerKey;
@@ -29,6 +29,10 @@ pub(crate) trait Owner: Sized + 'static {
     fn spawn_guarded(self: &Rc<Self>, task: impl Future<Output = ()> + 'static);
     /// Reports whether the stored offsets are unreadable.
     fn set_unread(&self, is_unread: bool);
+    /// Reports that offsets which were unreadable have turned out to be damaged.
+    fn set_lost(&self);
+    /// True while lost offsets have yet to be restored from the bucket.
+    fn awaits_offsets(&self) -> bool;
     fn dir(&self) -> &PartitionDir<Self::Platform>;
 }
 
@@ -43,6 +47,12 @@ pub(crate) trait StoresOffsets: Owner {
                 self.store_offsets_soon();
             }
         }
+    }
+
+    /// Requests a store even if no offset has changed, so that it removes [`CONSUMERS_PARTIAL`].
+    fn offsets_restored(self: &Rc<Self>) {
+        self.consumers().state.borrow_mut().changed += 1;
+        self.store_offsets_soon();
     }
 
     /// The number of the change.
@@ -188,14 +198,34 @@ impl<O: Owner> Storing<O> {
         Storing { inner: Rc::clone(owner), table: std::mem::take(&mut state.table) }
     }
 
-    /// Stores all offsets as they are now, durably, and answers who waited for it.
+    /// Writes `entries`. A new file removes the evidence that offsets were lost, so a marker replaces that
+    /// evidence until the file is complete again.
+    async fn write(&mut self, entries: Vec<OffsetEntry>) -> Result<(), IoError> {
+        let (dir, state) = (self.inner.dir(), &self.inner.consumers().state);
+        let (is_partial, is_marked) =
+            (self.inner.awaits_offsets(), state.borrow().is_marked_partial);
+        if is_partial && !is_marked {
+            Box::pin(dir.record(CONSUMERS_PARTIAL)).await?;
+            state.borrow_mut().is_marked_partial = true;
+        }
+        self.table.store(dir, entries).await?;
+        if is_marked && !is_partial {
+            dir.remove(CONSUMERS_PARTIAL).await?;
+            dir.sync().await?;
+            state.borrow_mut().is_marked_partial = false;
+        }
+        Ok(())
+    }
+
+    /// Stores all current offsets durably, and responds to the requests that wait for that.
     pub(super) async fn store(&mut self) -> Result<(), IoError> {
-        let (state, entries) = (&self.inner.consumers().state, self.inner.consumers().entries());
+        let inner = Rc::clone(&self.inner);
+        let (state, entries) = (&inner.consumers().state, inner.consumers().entries());
         let State { changed: change, in_file, .. } = *state.borrow();
         let lowest = entries.iter().map(|entry| entry.offset).min();
         let result = match change == in_file {
             true => self.table.settle(self.inner.dir()).await,
-            false => self.table.store(self.inner.dir(), entries).await,
+            false => self.write(entries).await,
         };
         let mut state = state.borrow_mut();
         if result.is_ok() {

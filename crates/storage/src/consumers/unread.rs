@@ -83,6 +83,9 @@ pub(crate) trait RereadsOffsets: Owner {
         }
         state.borrow_mut().unread = None;
         state.borrow_mut().drop_groups();
+        if damaged || self.awaits_offsets() {
+            self.set_lost();
+        }
         self.set_unread(false);
         self.store_offsets_soon();
         self.dir().shared.tell(&Notice::OffsetsRead { damaged });

@@ -34,10 +34,10 @@ pub(super) trait Host {
     fn raise_start(&self, start: u64);
     /// Keeps new timestamps above that of a repaired batch.
     fn raise_timestamp(&self, timestamp: u64);
-    /// The consumer offsets, unless they are unreadable.
+    /// The consumer offsets, unless they are unreadable or have yet to be restored.
     fn offsets(&self) -> Option<Vec<OffsetEntry>>;
-    /// Raises a consumer's offset.
-    fn raise_offset(self: Rc<Self>, entry: OffsetEntry);
+    /// Raises the consumer offsets to the bucket's `entries`, unless they are unreadable.
+    fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]);
 }
 
 impl<P: Platform, A: Answer> Host for Inner<P, A> {
@@ -72,11 +72,17 @@ impl<P: Platform, A: Answer> Host for Inner<P, A> {
     }
 
     fn offsets(&self) -> Option<Vec<OffsetEntry>> {
-        self.consumers.unread().is_none().then(|| self.consumers.entries())
+        let is_complete = self.consumers.unread().is_none() && !self.files.awaits_offsets.get();
+        is_complete.then(|| self.consumers.entries())
     }
 
-    fn raise_offset(self: Rc<Self>, OffsetEntry { kind, id, offset }: OffsetEntry) {
+    fn restore_offsets(self: Rc<Self>, entries: &[OffsetEntry]) {
         let last = self.view.visible_end().saturating_sub(1);
-        self.commit_offset(ConsumerKey { kind, id }, offset.min(last));
+        for &OffsetEntry { kind, id, offset } in entries {
+            self.commit_offset(ConsumerKey { kind, id }, offset.min(last));
+        }
+        if self.consumers.unread().is_none() && self.files.awaits_offsets.replace(false) {
+            self.offsets_restored();
+        }
     }
 }

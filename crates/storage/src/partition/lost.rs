@@ -8,7 +8,7 @@ use super::{Partition, Start};
 use crate::batch::Answer;
 use crate::condition::Condition;
 use crate::config::{LogConfig, Place};
-use crate::consumers::{Consumers, Found, Table};
+use crate::consumers::{Consumers, Found, Listed, Table};
 use crate::dir::manifest::{Bounds, Marker, empty_at};
 use crate::error::OpenError;
 use crate::recover::{OpenDamage, OpenReport, Opened, Records, published};
@@ -29,7 +29,8 @@ impl<P: Platform, A: Answer> Partition<P, A> {
             return Err(OpenError::Missing { dir: place.dir });
         };
         let offsets = Found::Stored(remote.offsets.clone());
-        let (consumers, _) = Consumers::new(offsets, Table::default(), remote.end());
+        let (consumers, _) =
+            Consumers::new(offsets, Table::default(), Listed::default(), remote.end());
         let end = empty_at(remote.end(), remote.last_timestamp);
         let why = format!(
             "the partition's files are missing, so it only serves what the bucket holds; put them back and restart, \

@@ -222,13 +222,14 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         // A lost journal may come back, so the consumer offsets are not lowered.
         let end = if start.condition == Condition::JournalLost { u64::MAX } else { start.end };
-        let (consumers, must_store) = Consumers::new(found, table, end);
+        let (consumers, must_store) = Consumers::new(found, table, listed, end);
         report.stored_groups = consumers.group_ids();
         let recorded = std::mem::take(&mut start.opened.records.damaged);
         // A log without consumers has no such file either, so only the copy shows that one is missing.
         let copy = start.opened.records.remote.as_ref();
         let is_missing = !listed.own && copy.is_some_and(|copy| !copy.offsets.is_empty());
-        let is_lost = is_missing || (damaged && (copy.is_some() || shared.tier().is_some()));
+        let is_lost = is_missing
+            || ((damaged || listed.partial) && (copy.is_some() || shared.tier().is_some()));
         let inner = Self::assemble(shared, place, config, start, consumers);
         inner.files.awaits_offsets.set(is_lost && !inner.shared.has_replicas());
         // Lowered offsets must be durable before an append reuses an offset that counts as consumed.
@@ -242,7 +243,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
         inner.offsets_unread();
         if let Some(tiering) = &inner.tiering {
-            tiering.start(report.created, damaged || !listed.own);
+            tiering.start(report.created, is_lost || !listed.own);
         }
         if !report.damage.is_empty() || !recorded.is_empty() {
             inner.repairer().report_recovery(&report.damage, recorded);

@@ -92,6 +92,14 @@ impl<P: Platform, A: Answer> Owner for Inner<P, A> {
         self.set_condition(Condition::OffsetsUnread, is_unread);
     }
 
+    fn set_lost(&self) {
+        self.tiering.iter().for_each(|tiering| tiering.request_offsets());
+    }
+
+    fn awaits_offsets(&self) -> bool {
+        self.files.awaits_offsets.get()
+    }
+
     fn dir(&self) -> &PartitionDir<P> {
         &self.files.dir
     }

@@ -72,6 +72,17 @@ impl<P: Platform> Tiering<P> {
         }
     }
 
+    /// Makes the next round restore the consumer offsets from the bucket, unless this is a replica.
+    pub(super) fn request_offsets(&self) {
+        if !self.log.shared.has_replicas() {
+            self.log.awaits_offsets.set(true);
+            self.update(|state| {
+                state.lacks_offsets = true;
+                state.checks.made += 1;
+            });
+        }
+    }
+
     /// Lets the probe overtake those of other partitions, because a request waits for it, and ends that
     /// wait at the deadline.
     pub(super) fn expedite_probe(self: &Rc<Self>) {

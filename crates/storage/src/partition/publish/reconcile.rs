@@ -72,9 +72,8 @@ impl<P: Platform> Round<'_, P> {
         remote.reconciled(self.generation.is_some());
         self.adopt(merged, stored.last_timestamp);
         if self.tiering.state().lacks_offsets {
-            stored.offsets.iter().for_each(|entry| log.host().raise_offset(*entry));
+            log.host().restore_offsets(&stored.offsets);
             self.tiering.update(|state| state.lacks_offsets = false);
-            log.awaits_offsets.set(false);
         }
         drop(marker);
         // Another owner's trim is no decision about this log.

@@ -82,6 +82,7 @@ impl<P: Platform> Tiering<P> {
         let (known, segments) = (remote.known.borrow(), log.segments.borrow());
         let Some(stored) = &publisher.stored else {
             return segments.active() > 0
+                || log.awaits_offsets.get()
                 || state.checks.is_pending()
                 || matches!(state.bucket_end, BucketEnd::Ahead | BucketEnd::Unknown);
         };

@@ -20,7 +20,9 @@ use corelog_io::{File, IoError, Platform, found};
 
 use super::step::{COPY_FILE, COPY_INTENT, CUT_INTENT};
 use crate::config::Place;
-use crate::consumers::{CONSUMERS_FILE, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR};
+use crate::consumers::{
+    CONSUMERS_FILE, CONSUMERS_PARTIAL, CONSUMERS_TEMPORARY, Listed, REFERENCE_DIR,
+};
 use crate::dir::manifest::{Bounds, Found, MANIFEST_FILE, Marker};
 use crate::dir::{DirReader, RECORD_SUFFIX, copy, swap};
 use crate::error::OpenError;
@@ -152,6 +154,7 @@ impl Survey {
             _ if parse_generation_file_name(name).is_some() => {}
             MANIFEST_FILE | copy::TEMPORARY_FILE => {}
             MANIFEST_COPY_FILE => self.has_copy = true,
+            CONSUMERS_PARTIAL => records.offsets.partial = true,
             CONSUMERS_TEMPORARY => records.offsets.temporary = true,
             CUT_INTENT => self.has_intent = true,
             COPY_INTENT => (self.has_intent, self.has_copy_intent) = (true, true),

@@ -453,7 +453,7 @@ fn retention_during_an_outage_waits_only_for_offsets_that_the_bucket_can_restore
             let (disk, file) = (world.sim.disk(), place().dir.join("consumer_offsets"));
             has_consumer.then(|| disk.delete(&file).unwrap());
             is_damaged.then(|| disk.put(&file, &[7; 8192]).unwrap());
-            for is_away in [true, true, false] {
+            for (run, is_away) in [true, true, true, false].into_iter().enumerate() {
                 if is_away {
                     world.take_down(Duration::ZERO)
                 } else {
@@ -469,8 +469,32 @@ fn retention_during_an_outage_waits_only_for_offsets_that_the_bucket_can_restore
                     (true, false) => 10,
                 };
                 assert_eq!(node.log.watermarks().start(), expected, "damaged: {is_damaged}");
+                if has_consumer && run == 1 {
+                    // This writes a sound file without the lost consumer.
+                    node.log.store_offset(consumer(2), 29, Ack::Durable).await.unwrap();
+                }
                 node.log.close().await.unwrap();
+                let is_partial = disk.exists(file.with_extension("partial"));
+                assert_eq!(is_partial, has_consumer && is_away && run > 0);
             }
         });
     }
+}
+
+#[test]
+fn unreadable_offsets_that_turn_out_to_be_damaged_are_restored_from_the_bucket() {
+    let world = World::new();
+    world.sim.run(async {
+        let log = world.with_segments(3).await.0.log;
+        log.store_offset(consumer(1), 15, Ack::Durable).await.unwrap();
+        world.sleep(70).await;
+        log.close().await.unwrap();
+        let disk = world.sim.disk();
+        disk.put(place().dir.join("consumer_offsets"), &[7; 8192]).unwrap();
+        disk.inject(Fault::fail(errno::EIO).of(IoOp::Open).on("consumer_offsets"));
+        let node = world.start().await;
+        world.sleep(70).await;
+        let _ = world.run(&node.log, Operation::Retain).await;
+        assert_eq!(node.log.watermarks().start(), 10);
+    });
 }
