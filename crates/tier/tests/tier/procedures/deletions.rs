@@ -64,6 +64,29 @@ fn a_take_over_withdraws_what_an_outdated_copy_has_expired() {
 }
 
 #[test]
+fn a_log_that_ends_with_expired_offsets_is_handed_over_without_another_send() {
+    let place = backed_up();
+    copy(&place, "old", "copy");
+    online(&place, "old", |client| {
+        set_expiry(client, "30d");
+        until_current(client);
+    });
+    offline(&place, "copy", |client| {
+        set_expiry(client, "1us");
+        until("the expiry", || client.log(P).bounds().wait().unwrap().start, |it| *it == 6);
+    });
+    take(&place, "copy").unwrap();
+    upload(&place, "copy");
+    restore(place.path("new"), &tier(&place)).unwrap();
+    online(&place, "new", |client| {
+        assert_eq!(client.log(P).bounds().wait().unwrap().end, 6);
+        append(client, P, 6..7, 2);
+        check(client, P, 0..4, 1);
+        check(client, P, 6..7, 2);
+    });
+}
+
+#[test]
 fn neither_a_backup_nor_a_one_off_command_applies_retention() {
     let place = backed_up();
     upload(&place, "old");

@@ -155,6 +155,14 @@ pub(super) fn withdraw_trims(log: &LocalLog, manifest: &RemoteManifest) -> Resul
     if manifest.end() < log.start {
         // These messages were trimmed before they were uploaded.
         replace(&log.path.join(gap_file_name(&(manifest.end()..log.start))), &[], 0o644)?;
+        if log.first == log.start {
+            // The bucket's log ends with its last segment, so an empty one must stand for the gap.
+            // Otherwise a restore would issue these offsets again.
+            if !log.segments.contains(&manifest.end()) {
+                replace(&log.path.join(segment_file_name(manifest.end())), &[], 0o644)?;
+            }
+            stored.local.first_offset = manifest.end();
+        }
     }
     stored.log_start = manifest.start;
     let slots = [(); 2].map(|()| {
