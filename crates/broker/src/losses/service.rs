@@ -91,8 +91,7 @@ fn accept(
         decisions.push(Decision { id: id.parse()?, evidence: evidence.clone() });
     }
     let notify_cluster = |id: PartitionId| {
-        let topic = client.catalog().topic(id.stream, id.topic);
-        let incarnation = topic.and_then(|it| it.partitions.get(id.partition as usize).copied());
+        let incarnation = client.catalog().incarnation(id);
         let incarnation = incarnation.ok_or_else(|| io::Error::other("it was deleted"))?;
         if is_member { expect_empty_partition(data, incarnation) } else { Ok(()) }
     };
