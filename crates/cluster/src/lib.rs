@@ -22,6 +22,7 @@
 mod action;
 mod admin;
 mod append_budget;
+mod backup;
 mod canary;
 mod clock;
 mod codec;
@@ -62,6 +63,8 @@ use std::time::Duration;
 use corelog::machine::{DirectIo, Runtime};
 
 pub use action::Action;
+#[doc(hidden)]
+pub use backup::expected_in_backup;
 pub use command::{CommandError, administer};
 pub use entry::Addresses;
 pub use error::WriteError;
@@ -70,8 +73,6 @@ pub use net::auth::{Credentials, CredentialsError};
 pub use node::Node;
 pub use restore::{expect_empty_partition, restore};
 pub use status::{Member, Role, Status};
-#[doc(hidden)]
-pub use store::expected_in_backup;
 
 /// The folder of a data directory that holds the entry log and the checkpoint.
 pub const DIRECTORY: &str = "cluster";

@@ -73,6 +73,7 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "admin",
             "serve",
             "handle",
+            "backup",
             "node",
             "command",
             "fuzz",

@@ -1,8 +1,6 @@
 //! Determines what a backup of a node must hold. It only reads, so the node may be running.
 
 use std::path::Path;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use corelog::Client;
 use corelog::backup::Expected;
@@ -10,21 +8,21 @@ use corelog::backup::Expected;
 use super::checkpoint::{Checkpoint, NAMES};
 use super::forks::may_be_stale;
 use super::identity::Identity;
-use super::witnesses::WAITING;
-use crate::{Cluster, DIRECTORY, Role};
+use crate::DIRECTORY;
 
-/// How long a backup waits for a running node to find a leader and apply the committed entries.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-const CHECK_EVERY: Duration = Duration::from_millis(20);
+/// What a node's process knows beyond its files. The default describes a stopped node.
+#[derive(Default)]
+pub(crate) struct Live {
+    pub(crate) is_behind: bool,
+    /// It waits for a peer to confirm its history.
+    pub(crate) is_waiting: bool,
+    /// `None` unless it replicates, which it does only after it has proven its history. Entries can complete
+    /// an interrupted snapshot, which the files show only after the next checkpoint.
+    pub(crate) is_receiving: Option<bool>,
+}
 
-/// What the cluster's state in `data` requires of a backup that begins after this call. `client` belongs
-/// to the engine of `data`, and `cluster` to its node if that is running. Blocks.
-pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster>) -> Expected {
-    let dir = data.join(DIRECTORY);
-    let is_outside = Identity::load(&dir).is_some_and(|it| it.cluster.is_none());
-    let is_current = !is_outside && cluster.is_none_or(catches_up);
-    // Entries can complete an interrupted snapshot, which the files show only after the next checkpoint.
-    let is_receiving = cluster.and_then(|it| it.0.running()).map(|node| node.store.is_receiving());
+pub(crate) fn expected(data: &Path, client: &Client, live: &Live) -> Expected {
+    let (dir, &Live { is_behind, is_waiting, is_receiving }) = (data.join(DIRECTORY), live);
     let identity = Identity::load(&dir);
     let copies = NAMES.iter().filter_map(|name| Checkpoint::read(&dir.join(name)).ok()?);
     let checkpoint = copies.max_by_key(Checkpoint::index);
@@ -38,10 +36,10 @@ pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster
         Some(it) if checkpoint.is_none() || is_receiving.unwrap_or(it.staging_until > index) => {
             Some("has not received its whole snapshot")
         }
-        _ if is_unproven(data, client, cluster) => {
+        _ if is_receiving.is_none() && (is_waiting || may_be_stale(data, &client.catalog())) => {
             Some("may hold messages of an abandoned history")
         }
-        _ => (!is_current).then_some("has not caught up with a leader"),
+        _ => is_behind.then_some("has not caught up with a leader"),
     };
     let mut expected = Expected::default();
     expected.warning = problem
@@ -55,30 +53,4 @@ pub fn expected_in_backup(data: &Path, client: &Client, cluster: Option<&Cluster
         }
     }
     expected
-}
-
-/// A node replicates only after it has proven the history of its partitions.
-fn is_unproven(data: &Path, client: &Client, cluster: Option<&Cluster>) -> bool {
-    let waits = |it: &Cluster| it.status().problem.as_ref().is_some_and(|it| it.contains(WAITING));
-    cluster.is_none_or(|it| it.0.running().is_none())
-        && (cluster.is_some_and(waits) || may_be_stale(data, &client.catalog()))
-}
-
-fn catches_up(cluster: &Cluster) -> bool {
-    let (began, mut committed) = (Instant::now(), None);
-    loop {
-        let status = cluster.status();
-        // Only a member that hears from a leader, or leads a majority, knows its lag.
-        let is_known = match status.role {
-            Role::None => false,
-            Role::Leader => cluster.serves(),
-            Role::Follower | Role::Learner => status.leader().is_some(),
-        };
-        committed = committed.or(is_known.then_some(status.applied + status.lag));
-        let is_current = committed.is_some_and(|it| status.applied >= it);
-        if is_current || began.elapsed() >= CATCH_UP_TIMEOUT {
-            return is_current;
-        }
-        thread::sleep(CHECK_EVERY);
-    }
 }

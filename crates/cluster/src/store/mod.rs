@@ -43,7 +43,7 @@
 //!    start has deleted it.
 //! 8. An offset alone proves nothing. A start makes a partition visible only after it has proven its history.
 
-mod backup;
+pub(crate) mod backup;
 mod calls;
 mod checkpoint;
 mod copies;
@@ -82,7 +82,6 @@ use corelog::replication::Log;
 use corelog::streams::Catalog;
 use tokio::sync::{mpsc, watch};
 
-pub use backup::expected_in_backup;
 pub(crate) use calls::retry;
 pub(crate) use checkpoint::{Checkpoint, NAMES as CHECKPOINT_FILES, Snapshot};
 pub(crate) use copies::{Fetched, whole_batches};

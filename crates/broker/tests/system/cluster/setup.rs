@@ -94,6 +94,8 @@ fn a_removed_node_reports_its_removal_and_can_be_added_again() {
         nodes.await_unready(node, "was removed from its cluster");
     }
     nodes.kill(2);
+    let refusal = nodes.run(&["--data", "1", "--backup", "stale"]).unwrap_err();
+    assert!(refusal.contains("the backup is incomplete"), "{refusal}");
     nodes.command(0, &["add", &nodes.peer(1)]).unwrap();
     nodes.settle();
 }
