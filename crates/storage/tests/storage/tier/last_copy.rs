@@ -232,7 +232,7 @@ async fn uploaded_without(world: &World, missing: &[u64]) -> [Vec<u8>; 4] {
         world.segment(&node, &mut model, 5, 1_000).await;
     }
     node.log.close().await.unwrap();
-    let files = [0, 10, 20, 30].map(|base| disk.contents(log_file(base)).unwrap().into());
+    let files = [0, 10, 20, 30].map(|base| disk.contents(log_file(base)).unwrap());
     missing.iter().for_each(|base| disk.delete(log_file(*base)).unwrap());
     assert_eq!(run_once(world).await.0.len(), 40 - 10 * missing.len());
     files
