@@ -65,8 +65,7 @@ impl<'s> Proof<'s> {
     pub(super) async fn check(&self, life: Life, bounds: LogBounds) -> io::Result<()> {
         let store = self.store;
         // An earlier run has proven what is visible or evicted.
-        let proven =
-            bounds.visible.max(bounds.local_start).max(store.with_track(life, |track| track.start));
+        let proven = bounds.visible.max(bounds.local_start);
         let (stale_from, mut end) = (store.stale_from(life).await?, bounds.end);
         if let Some(fork) = stale_from {
             end = self.first_unproven(life, fork.max(proven)..end).await?;
@@ -74,7 +73,7 @@ impl<'s> Proof<'s> {
         let last = End { offset: end, timestamp: bounds.last_timestamp };
         let named = self.entry_at(life, end.wrapping_sub(1)).map(|it| it.end);
         if named.unwrap_or(self.checkpointed(life)) != last {
-            end = self.first_different(life, proven..end).await?;
+            end = self.first_different(life, proven.max(self.start(life))..end).await?;
         }
         if stale_from.is_some() || end < bounds.end {
             // Entries whose batches this directory lacks may have been acknowledged.
@@ -93,6 +92,8 @@ impl<'s> Proof<'s> {
     /// The offset of the first batch in `offsets` that has no proof, or else their end.
     ///
     /// A sole member has the only copy, so it keeps such batches unless a later one is contradicted.
+    /// Deleted batches have no witness, so they stay only if a later one is proven. They are never served, but
+    /// repairs and uploads compare them.
     async fn first_unproven(&self, life: Life, offsets: Range<u64>) -> io::Result<u64> {
         let is_sole = self.store.peers.ids().is_empty();
         let (mut next, mut first) = (offsets.start, None);
@@ -108,12 +109,15 @@ impl<'s> Proof<'s> {
             };
             for (header, _) in batches {
                 let unproven = *first.get_or_insert(header.base_offset);
+                next = Batch::new(life, &header).end.offset;
+                if next <= self.start(life) {
+                    continue;
+                }
                 match self.judge(life, &header).await {
                     Verdict::Same => first = None,
                     Verdict::Unknown(_) if is_sole => {}
                     _ => return Ok(unproven),
                 }
-                next = Batch::new(life, &header).end.offset;
             }
         }
         Ok(first.filter(|_| !is_sole).unwrap_or(offsets.end))
@@ -166,6 +170,10 @@ impl<'s> Proof<'s> {
             Err(why) if end.offset == checkpointed.offset => Verdict::Doubtful(why),
             Err(why) => Verdict::Unknown(why),
         }
+    }
+
+    fn start(&self, life: Life) -> u64 {
+        self.store.with_track(life, |track| track.start)
     }
 
     fn checkpointed(&self, life: Life) -> End {

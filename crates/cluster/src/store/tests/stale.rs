@@ -83,6 +83,21 @@ async fn an_abandoned_tail_is_set_aside_wherever_it_ends() {
 }
 
 #[tokio::test]
+async fn an_abandoned_tail_below_the_committed_start_is_removed() {
+    let mut pair = Pair::new(&[1]).await;
+    let volume = pair.node.image();
+    pair.overwrite().await;
+    pair.node.trim(2, 3).await;
+    pair.node.checkpoint().await;
+    let node = mount(pair.node.image(), &volume).open().await;
+    let image = node.image();
+    let segment = image.path(PARTITION).join(corelog::format::segment_file_name(0));
+    let abandoned = fs::read(segment).unwrap().into_iter().filter(|it| *it == ABANDONED).count();
+    assert_eq!(abandoned / HIDDEN, 0);
+    assert!(matches!(node.store.serve_committed(node.life(), 3).await, Response::Damaged));
+}
+
+#[tokio::test]
 async fn a_volume_that_was_absent_keeps_only_the_batches_of_surviving_entries() {
     for (has_entry, gets_snapshot) in [(false, false), (true, false), (true, true)] {
         let mut leader = Rig::founder().await;
