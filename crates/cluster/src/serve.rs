@@ -147,8 +147,8 @@ async fn append_all(
     let (is_open, closed) = oneshot::channel::<()>();
     let state = (reader, is_open, Arc::clone(node));
     let requests = stream::unfold(state, |(mut reader, is_open, node)| async {
-        let request = read_append(&mut reader).await.ok()?;
-        await_space(&node, &request).await.ok()?;
+        let mut request = read_append(&mut reader).await.ok()?;
+        await_space(&node, &mut request).await.ok()?;
         Some((request, (reader, is_open, node)))
     });
     // While openraft waits for the disk, abandoned heartbeats must not keep their connections.
@@ -163,13 +163,28 @@ async fn append_all(
     Ok(())
 }
 
-/// Waits until each batch of `request` may be stored.
-async fn await_space(node: &Running, request: &AppendEntriesRequest<Types>) -> io::Result<()> {
-    for entry in &request.entries {
-        if let Some(batch) = batch_of(entry).filter(|it| !it.is_hollow) {
-            // It may go to the entry log first. The next measurement corrects that.
-            node.shared.space.receive(2 * u64::from(batch.len)).await?;
+/// Waits until there is space for the batches that `request` adds to the log.
+///
+/// A leader searches for the end of this log with requests that repeat entries or leave a gap. Those must not
+/// wait, because the deletions that free space arrive only after the search.
+async fn await_space(node: &Running, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
+    let new_batches: Vec<u32> = {
+        let state = node.store.state();
+        let new = request.entries.iter().skip_while(|entry| state.contains(entry.log_id));
+        new.filter_map(batch_of).filter(|it| !it.is_hollow).map(|it| it.len).collect()
+    };
+    let space = &node.shared.space;
+    if !new_batches.is_empty() && space.capacity().is_exhausted() {
+        let empty = AppendEntriesRequest { entries: Vec::new(), ..*request };
+        if node.raft.append_entries(empty).await.map_err(io::Error::other)?.is_err() {
+            // The stream repeats the rejection, after the responses to earlier requests.
+            request.entries.clear();
+            return Ok(());
         }
+    }
+    for len in new_batches {
+        // It may go to the entry log first. The next measurement corrects that.
+        space.receive(2 * u64::from(len)).await?;
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use corelog::format::{BATCH_BYTES_MAX, BatchHeader};
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use serde::{Deserialize, Serialize};
@@ -92,6 +93,13 @@ pub(crate) async fn send(
     reader.receive(PATIENCE).await.map(|Coded(vote)| SnapshotResponse::new(vote))
 }
 
+/// The size of the `batches` that reach beyond `held`. The others confirm or replace stored batches.
+fn added_bytes(batches: &[Bytes], held: u64) -> u64 {
+    let end = |batch: &Bytes| BatchHeader::parse(batch).ok()?.end_offset();
+    let added = batches.iter().filter(|batch| end(batch).is_none_or(|end| end > held));
+    added.map(|batch| batch.len() as u64).sum()
+}
+
 /// At `level` 1 the sender states no starts, and has deleted whatever it leaves out.
 pub(crate) async fn receive(
     Connection { mut reader, mut writer }: Connection,
@@ -146,7 +154,10 @@ pub(crate) async fn receive(
         if space.capacity().is_exhausted() {
             store.stage_deletions(&snapshot).await?;
         }
-        space.receive(chunk).await?;
+        match added_bytes(&batches, store.with_track(life, |track| track.held())) {
+            0 => {}
+            added => space.receive(added).await?,
+        }
         infer_start(life, first);
         store.stage(life, batches).await?;
         if (bytes + chunk) / SETTLE_BYTES > bytes / SETTLE_BYTES {

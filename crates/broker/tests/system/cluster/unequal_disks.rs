@@ -196,6 +196,79 @@ fn a_lost_disk_beside_a_full_one_loses_no_large_send() {
     nodes.assert_serves(0..21);
 }
 
+/// Fills the `disk` of node 1, which is down, and restarts the cluster without node 2. The new leader
+/// does not know where the log of node 1 ends, and searches for that with requests that carry batches.
+fn restart_with_full_follower(nodes: &mut Nodes, disk: &Path) {
+    nodes.settle();
+    leave(disk, 55);
+    nodes.kill(2);
+    nodes.kill(0);
+    nodes.start_all(0..2);
+}
+
+/// Restarts node 0 with another interval between checkpoints.
+fn set_checkpoint_interval(nodes: &mut Nodes, interval: &'static str) {
+    nodes.kill(0);
+    nodes.options = vec!["--cluster-checkpoint", interval];
+    nodes.start(0);
+}
+
+/// Waits until node 0 has replaced its present entries with a checkpoint.
+fn await_purge(nodes: &Nodes) {
+    nodes.settle();
+    // The first one may have begun earlier, and each purges up to the one before it.
+    (0..3).for_each(|_| nodes.await_checkpoint(0, || nodes.commit_entry()));
+}
+
+/// Node 1 is down. It has a large batch but no checkpoint of it, and lacks a later entry.
+fn one_entry_behind(disks: &[Disk]) -> Nodes {
+    let mut nodes = formed(disks, "1h");
+    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.send_all(0..1, 8 * LARGE);
+    nodes.settle();
+    nodes.kill(1);
+    nodes.commit_entry();
+    nodes
+}
+
+#[test]
+fn a_full_follower_needs_no_space_for_entries_that_it_has() {
+    let disks = [disk()];
+    let mut nodes = one_entry_behind(&disks);
+    restart_with_full_follower(&mut nodes, &disks[0].0.0);
+    assert_eq!(nodes.consume(0), (vec![0], 0));
+}
+
+#[test]
+fn a_full_follower_needs_no_space_for_a_snapshot_of_batches_that_it_has() {
+    let disks = [disk()];
+    let mut nodes = one_entry_behind(&disks);
+    set_checkpoint_interval(&mut nodes, "100ms");
+    await_purge(&nodes);
+    leave(&disks[0].0.0, 55);
+    nodes.kill(2);
+    nodes.start(1);
+    nodes.commit_entry();
+    assert_eq!(nodes.consume(0), (vec![0], 0));
+}
+
+#[test]
+fn a_full_follower_gets_the_deletions_that_it_missed_from_a_new_leader() {
+    let (disks, options) = ([disk()], block(&[("segment_size", "1MiB")]));
+    let mut nodes = formed(&disks, "100ms");
+    nodes.create(1, &options);
+    nodes.send_all(0..20, LARGE);
+    nodes.settle();
+    nodes.kill(1);
+    nodes.change(130, &named(STREAM));
+    nodes.create(1, &options);
+    await_purge(&nodes);
+    set_checkpoint_interval(&mut nodes, "1h");
+    nodes.send_all(0..1, 8 * LARGE);
+    restart_with_full_follower(&mut nodes, &disks[0].0.0);
+    assert_eq!(nodes.consume(0), (vec![0], 0));
+}
+
 #[test]
 fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
     let disks = [disk(), disk()];
