@@ -168,23 +168,24 @@ async fn append_all(
 /// A leader searches for the end of this log with requests that repeat entries or leave a gap. Those must not
 /// wait, because the deletions that free space arrive only after the search.
 async fn await_space(node: &Running, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
-    let new_batches: Vec<u32> = {
-        let state = node.store.state();
-        let new = request.entries.iter().skip_while(|entry| state.contains(entry.log_id));
-        new.filter_map(batch_of).filter(|it| !it.is_hollow).map(|it| it.len).collect()
-    };
     let space = &node.shared.space;
-    if !new_batches.is_empty() && space.capacity().is_exhausted() {
+    let has_batch = request.entries.iter().any(|entry| batch_of(entry).is_some());
+    let is_exhausted = has_batch && space.capacity().is_exhausted();
+    if is_exhausted {
         let empty = AppendEntriesRequest { entries: Vec::new(), ..*request };
         if node.raft.append_entries(empty).await.map_err(io::Error::other)?.is_err() {
             // The stream repeats the rejection, after the responses to earlier requests.
             request.entries.clear();
-            return Ok(());
         }
     }
-    for len in new_batches {
-        // It may go to the entry log first. The next measurement corrects that.
-        space.receive(2 * u64::from(len)).await?;
+    for entry in &request.entries {
+        let Some(batch) = batch_of(entry).filter(|it| !it.is_hollow) else { continue };
+        let needed = match is_exhausted {
+            true => node.store.bytes_to_append(entry.log_id, batch).await?,
+            // An upper bound, which the next measurement corrects.
+            false => 2 * u64::from(batch.len),
+        };
+        space.receive(needed).await?;
     }
     Ok(())
 }

@@ -66,7 +66,7 @@ impl Capacity {
 
     /// `is_needed` means that the others commit nothing without this node.
     fn accepts(&self, bytes: u64, is_needed: bool) -> bool {
-        !self.is_exhausted() || (is_needed && bytes as i64 <= self.usable)
+        bytes == 0 || !self.is_exhausted() || (is_needed && bytes as i64 <= self.usable)
     }
 
     fn take(&mut self, bytes: u64) {

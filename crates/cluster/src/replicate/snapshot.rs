@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use corelog::format::{BATCH_BYTES_MAX, BatchHeader};
 use openraft::raft::{AppendEntriesRequest, AppendError, SnapshotResponse};
 use serde::{Deserialize, Serialize};
@@ -93,13 +92,6 @@ pub(crate) async fn send(
     reader.receive(PATIENCE).await.map(|Coded(vote)| SnapshotResponse::new(vote))
 }
 
-/// The size of the `batches` that reach beyond `held`. The others confirm or replace stored batches.
-fn added_bytes(batches: &[Bytes], held: u64) -> u64 {
-    let end = |batch: &Bytes| BatchHeader::parse(batch).ok()?.end_offset();
-    let added = batches.iter().filter(|batch| end(batch).is_none_or(|end| end > held));
-    added.map(|batch| batch.len() as u64).sum()
-}
-
 /// At `level` 1 the sender states no starts, and has deleted whatever it leaves out.
 pub(crate) async fn receive(
     Connection { mut reader, mut writer }: Connection,
@@ -151,13 +143,12 @@ pub(crate) async fn receive(
         }
         let first = batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
         let first = first.ok_or_else(unexpected)?.base_offset;
+        let mut needed = chunk;
         if space.capacity().is_exhausted() {
             store.stage_deletions(&snapshot).await?;
+            needed = store.bytes_to_stage(life, &batches).await?;
         }
-        match added_bytes(&batches, store.with_track(life, |track| track.held())) {
-            0 => {}
-            added => space.receive(added).await?,
-        }
+        space.receive(needed).await?;
         infer_start(life, first);
         store.stage(life, batches).await?;
         if (bytes + chunk) / SETTLE_BYTES > bytes / SETTLE_BYTES {

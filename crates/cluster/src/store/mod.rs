@@ -7,6 +7,7 @@
 //! | `identity` | the node's id and vote, twice, outside the entry log |
 //! | `log`, `writer`, `reader` | openraft's log: appends, their writes, and reads for replication |
 //! | `place` | puts batches into their partitions |
+//! | `footprint` | the disk space that a leader's batches would take |
 //! | `discard` | takes batches out of their partitions, and sets the unproven ones aside |
 //! | `machine` | openraft's state machine |
 //! | `checkpoint` | the applied state as a file, which is also the snapshot |
@@ -48,6 +49,7 @@ mod calls;
 mod checkpoint;
 mod copies;
 mod discard;
+mod footprint;
 mod forks;
 mod found;
 mod gaps;

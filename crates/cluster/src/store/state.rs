@@ -160,12 +160,6 @@ impl State {
         self.slots.values().next_back().map(|slot| slot.entry.log_id).or(self.purged)
     }
 
-    /// True if the log has the entry `id`, or an entry with its index is applied.
-    pub(crate) fn contains(&self, id: LogId) -> bool {
-        id.index < self.next_to_apply()
-            || self.slots.get(&id.index).is_some_and(|slot| slot.entry.log_id == id)
-    }
-
     pub(crate) fn next_to_apply(&self) -> u64 {
         self.applied.last_log_id.map_or(0, |last| last.index + 1)
     }

@@ -97,6 +97,13 @@ impl Store {
         Ok(())
     }
 
+    /// True if `batch` can go straight into its partition, without a copy in the entry log.
+    pub(super) fn can_reference(&self, batch: &Batch) -> bool {
+        batch.len >= REFERENCE_BYTES
+            && self.is_current(batch.life)
+            && !self.awaits_hollow(batch.life)
+    }
+
     /// False if the batch is small or hollow, or its partition cannot take it before more is applied.
     async fn write_by_reference(&self, batch: &Batch, pending: &mut Pending) -> io::Result<bool> {
         let unconfirmed = self.with_track(batch.life, |track| track.stored..track.unconfirmed_end);
@@ -106,13 +113,10 @@ impl Store {
         {
             return Ok(false);
         }
-        let Some(body) = batch.body.clone().filter(|_| batch.len >= REFERENCE_BYTES) else {
+        let Some(body) = batch.body.clone().filter(|_| self.can_reference(batch)) else {
             return Ok(false);
         };
         let life = batch.life;
-        if !self.is_current(life) || self.awaits_hollow(life) {
-            return Ok(false);
-        }
         self.place(life, u64::MAX, pending).await?;
         let stored = self.state().track(life).stored;
         if stored >= batch.end.offset {

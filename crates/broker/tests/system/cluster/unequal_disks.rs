@@ -47,11 +47,11 @@ fn link(nodes: &Nodes, name: &str, disk: &Path) {
     symlink(disk, link).unwrap();
 }
 
-/// The nodes after node 0 have `disks`.
+/// Nodes 1, 2 and 0 get the `disks`, in that order.
 fn formed(disks: &[Disk], checkpoint: &'static str) -> Nodes {
     let mut nodes = Nodes::new();
     nodes.options = vec!["--cluster-checkpoint", checkpoint];
-    for (((disk, _), _), node) in disks.iter().zip(1..) {
+    for (((disk, _), _), node) in disks.iter().zip([1, 2, 0]) {
         symlink(disk, nodes.data(node)).unwrap();
     }
     nodes.form(3);
@@ -224,6 +224,8 @@ fn await_purge(nodes: &Nodes) {
 fn one_entry_behind(disks: &[Disk]) -> Nodes {
     let mut nodes = formed(disks, "1h");
     nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    // The batch goes straight into the partition only if that exists.
+    nodes.settle();
     nodes.send_all(0..1, 8 * LARGE);
     nodes.settle();
     nodes.kill(1);
@@ -271,7 +273,7 @@ fn a_full_follower_gets_the_deletions_that_it_missed_from_a_new_leader() {
 
 #[test]
 fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
-    let disks = [disk(), disk()];
+    let disks = [disk(), disk(), disk()];
     let nodes = formed(&disks, "1s");
     nodes.create(1, &[]);
     nodes.settle();
@@ -283,7 +285,7 @@ fn a_send_that_fits_on_no_majority_does_not_block_a_deletion() {
     follower.signal(Signal::STOP);
     waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
     client.and_then(|mut client| try_send(&mut client, 0, &"x".repeat(8 * LARGE))).unwrap_err();
-    leave(&disks[1].0.0, 40);
+    leave(&nodes.data(2 - leader), 40);
     follower.signal(Signal::CONT);
     nodes.change(130, &named(STREAM));
     assert!(nodes.question(200, &named(STREAM)).body.is_empty());

@@ -3,6 +3,7 @@
 mod bytes;
 mod crashes;
 mod damage;
+mod footprint;
 mod gaps;
 mod log;
 mod rig;
