@@ -122,6 +122,19 @@ pub(crate) struct PhaseRound {
     pub(crate) matched: Option<f64>,
     /// MB/s of the engine and of the raw baseline, each including its final sync.
     pub(crate) synced: Option<(f64, f64)>,
+    pub(crate) equal_syncs: Option<EqualSyncs>,
+}
+
+/// The raw baseline with as many syncs per byte as the engine. Counts exclude the final sync.
+#[derive(Debug, Clone, Copy, serde::Serialize)]
+pub(crate) struct EqualSyncs {
+    /// Including the final sync.
+    pub(crate) ceiling_mb_per_s: f64,
+    pub(crate) ceiling_syncs: u64,
+    pub(crate) ceiling_bytes: u64,
+    /// None if the engine synced every write.
+    pub(crate) engine_syncs: Option<u64>,
+    pub(crate) engine_bytes: u64,
 }
 
 /// Appends including their final sync, as medians over the rounds.
@@ -163,6 +176,19 @@ impl Phase {
             ceiling_mb_per_s: median(&raw)?,
             ratio: median(&ratios)?,
             ratio_interval_95: median_interval(&ratios),
+        })
+    }
+
+    /// The median rate and the total counts of the rounds.
+    pub(crate) fn equal_syncs(&self) -> Option<EqualSyncs> {
+        let rounds = || self.rounds.iter().filter_map(|round| round.equal_syncs);
+        let rates: Vec<_> = rounds().map(|round| round.ceiling_mb_per_s).collect();
+        Some(EqualSyncs {
+            ceiling_mb_per_s: median(&rates)?,
+            ceiling_syncs: rounds().map(|round| round.ceiling_syncs).sum(),
+            ceiling_bytes: rounds().map(|round| round.ceiling_bytes).sum(),
+            engine_syncs: rounds().map(|round| round.engine_syncs).sum(),
+            engine_bytes: rounds().map(|round| round.engine_bytes).sum(),
         })
     }
 
@@ -364,6 +390,7 @@ mod tests {
             ceiling,
             matched: None,
             synced: None,
+            equal_syncs: None,
         };
         let mut phase = Phase {
             name: "durable",

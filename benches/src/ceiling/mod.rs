@@ -6,6 +6,7 @@
 //! engine's phases, so that a device that drifts drifts for both.
 
 mod buffers;
+mod cadence;
 mod file;
 mod iops;
 mod matched;
@@ -30,6 +31,7 @@ use crate::live::Live;
 
 pub use buffers::Pages;
 pub(crate) use buffers::{BLOCK_BYTES, Slots};
+pub(crate) use cadence::Cadence;
 pub(crate) use iops::Iops;
 pub(crate) use matched::Matched;
 pub(crate) use probe::{Abilities, abilities};
@@ -119,6 +121,16 @@ impl Ceiling {
     ) -> Result<(Measured, Measured), CeilingError> {
         let (written, sync) = sequential::write(self, bytes, shape, Chores::default())?;
         Ok((written, Measured { elapsed: written.elapsed + sync, ..written }))
+    }
+
+    /// `write_durably` with further syncs during the write. Also returns how many of those it made.
+    pub(crate) fn write_syncing(
+        &self,
+        bytes: u64,
+        shape: Shape,
+        cadence: Cadence,
+    ) -> Result<(Measured, u64), CeilingError> {
+        sequential::write_syncing(self, bytes, shape, cadence)
     }
 
     /// Writes a second where each ring appends to `files` fresh, allocated files (at least 1) in turn,

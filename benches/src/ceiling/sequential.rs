@@ -3,9 +3,11 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use super::buffers::Slots;
+use super::cadence::{Cadence, SyncSchedule};
 use super::ring::{Ring, Sync};
 use super::together::{self, Span};
 use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, file};
@@ -37,6 +39,26 @@ pub(super) fn write(
     // Always: the next phase must not wait for what the device still holds back.
     sync(&jobs)?;
     Ok((measured, written.elapsed()))
+}
+
+/// The writes including all their syncs, and the number of syncs before the final one.
+pub(super) fn write_syncing(
+    ceiling: &Ceiling,
+    bytes: u64,
+    shape: Shape,
+    cadence: Cadence,
+) -> Result<(Measured, u64), CeilingError> {
+    // A ring has one entry for a sync per slot.
+    let cadence = Cadence { concurrent: cadence.concurrent.min(shape.depth as u64), ..cadence };
+    let mut jobs = jobs(shape, Way::Write, |ring| ceiling.sequential_path(ring));
+    for (ring, job) in jobs.iter_mut().enumerate() {
+        job.syncs = SyncSchedule::new(cadence, ring, shape.rings, blocks_each(bytes, shape));
+    }
+    let mut measured = measured(bytes, shape, &run(ceiling, bytes, shape, &jobs)?);
+    let written = Instant::now();
+    sync(&jobs)?;
+    measured.elapsed += written.elapsed();
+    Ok((measured, jobs.into_iter().map(|job| job.completed_syncs.into_inner()).sum()))
 }
 
 pub(super) fn read(
@@ -76,10 +98,20 @@ struct Job {
     source: Vec<u8>,
     /// See [`Chores::allocation_step`].
     step: Option<u64>,
+    syncs: SyncSchedule,
+    completed_syncs: AtomicU64,
 }
 
 fn jobs(shape: Shape, way: Way, path: impl Fn(usize) -> PathBuf) -> Vec<Job> {
-    let job = |path| Job { path, way, slots: shape.depth, source: Vec::new(), step: None };
+    let job = |path| Job {
+        path,
+        way,
+        slots: shape.depth,
+        source: Vec::new(),
+        step: None,
+        syncs: SyncSchedule::default(),
+        completed_syncs: AtomicU64::new(0),
+    };
     (0..shape.rings).map(path).map(job).collect()
 }
 
@@ -155,19 +187,22 @@ impl Probe<'_> {
         let mut positions = vec![0; self.ring.slots()];
         // The one that has been idle longest is next.
         let mut idle: VecDeque<usize> = (0..positions.len()).collect();
-        let mut next = 0;
+        let (mut next, mut syncs) = (0, self.job.syncs);
         loop {
             while next < blocks
-                && self.ring.in_flight() < depth
-                && let Some(slot) = idle.pop_front()
+                && self.ring.in_flight() < depth + syncs.in_flight() as usize
+                && let Some(&slot) = idle.front()
+                && let Some(sync) = syncs.admit(next, blocks)
             {
+                idle.pop_front();
                 positions[slot] = next * self.block;
                 self.allocate(positions[slot])?;
                 self.copy(next, slot);
                 next += 1;
-                self.ask(slot, positions[slot]);
+                self.ask(slot, positions[slot], sync);
             }
             if self.ring.in_flight() == 0 {
+                self.job.completed_syncs.store(syncs.completed, Ordering::Relaxed);
                 return Ok(());
             }
             if !self.job.source.is_empty() {
@@ -178,6 +213,12 @@ impl Probe<'_> {
             let waited = self.ring.submit(1);
             waited.map_err(|error| self.failed(positions[0], error))?;
             while let Some(done) = self.ring.ended() {
+                if done.is_sync {
+                    done.result
+                        .map_err(|error| CeilingError::new(Step::Sync, &self.job.path, error))?;
+                    syncs.completed += 1;
+                    continue;
+                }
                 self.check(done.slot, positions[done.slot], done.result)?;
                 self.ceiling.live.add(self.block, 0);
                 idle.push_back(done.slot);
@@ -206,11 +247,11 @@ impl Probe<'_> {
         }
     }
 
-    fn ask(&mut self, slot: usize, position: u64) {
+    fn ask(&mut self, slot: usize, position: u64, sync: Sync) {
         match self.job.way {
             Way::Write => {
                 stamp(self.ring.idle_slot(slot)).copy_from_slice(&position.to_le_bytes());
-                self.ring.write(slot, position, Sync::No);
+                self.ring.write(slot, position, sync);
             }
             Way::Read => self.ring.read(slot, position),
         }
@@ -303,6 +344,18 @@ mod tests {
         let blocks: Vec<_> = bytes.chunks(4 * KIB).take(20).map(|block| &block[8..]).collect();
         assert!(blocks.windows(4).all(|four| four[0] == four[3] && four[0] != four[1]));
         ceiling.read_once(80 << 10, shape).unwrap();
+    }
+
+    #[test]
+    fn the_rings_share_the_syncs_and_make_at_most_one_per_write() {
+        let dir = test_dir("sequential-syncing");
+        let ceiling = Ceiling::new(dir.ceiling_dir().unwrap(), Interrupt::default());
+        let shape = Shape { block: 4 * KIB, depth: 2, rings: 2 };
+        for (syncs, concurrent, expected) in [(1, 1, 1), (5, 1, 5), (u64::MAX, 9, 10)] {
+            let cadence = Cadence { syncs, concurrent };
+            assert_eq!(ceiling.write_syncing(40 << 10, shape, cadence).unwrap().1, expected);
+            ceiling.read_once(40 << 10, shape).unwrap();
+        }
     }
 
     #[test]

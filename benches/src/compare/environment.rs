@@ -31,6 +31,11 @@ pub(super) fn differences(a: &[Value], b: &[Value]) -> Vec<Difference> {
     found.retain(|difference: &Difference| !VOLATILE.contains(&difference.key.as_str()));
     // Results from before the flag ran without the journal.
     found.retain(|one| one.key != "settings.journal" || one.a == true || one.b == true);
+    // Older results do not record ext4's journal, and the note only repeats that fact.
+    found.retain(|one| match one.key.as_str() {
+        "machine.ext4_journal" => !one.a.is_null() && !one.b.is_null(),
+        key => key != "machine.file_system_note",
+    });
     found
 }
 

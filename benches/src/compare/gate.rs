@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use super::rows::WITH_SYNC;
 use super::{Comparison, Row};
 
 /// The prefix of a condition on the second result's value.
@@ -137,7 +138,8 @@ impl Gate {
     fn names(&self, key: &str) -> bool {
         let short = key.replace(".latency_us.", ".");
         let ends = |key: &str| key == self.key || key.ends_with(&format!(".{}", self.key));
-        ends(key) || ends(&short)
+        // Older results lack the figures with the final sync, so a condition must ask for them.
+        (ends(key) || ends(&short)) && key.contains(WITH_SYNC) == self.key.contains(WITH_SYNC)
     }
 
     fn judge_row(&self, row: &Row) -> Result<Held, Undecided> {

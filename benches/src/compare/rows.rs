@@ -7,6 +7,9 @@ use crate::stats::{median, share};
 /// Relative difference up to which two figures are the same one, rounded.
 const SAME: f64 = 1e-6;
 
+/// Part of the key of every figure that includes the final sync.
+pub(super) const WITH_SYNC: &str = "with_sync";
+
 /// A figure of both sides.
 #[derive(Debug, Clone)]
 pub(super) struct Figure {
@@ -30,7 +33,8 @@ enum Repeat {
     /// Engine over ceiling.
     Ratio,
     /// The share of the raw baseline. The run's share is not a function of the rounds' shares.
-    Share,
+    /// It has the round's keys for the engine and for the baseline.
+    Share(&'static str, &'static str),
 }
 
 /// The value of one side.
@@ -56,7 +60,8 @@ pub(super) fn figures(a: &[Value], b: &[Value]) -> Vec<Figure> {
             }
         }
     }
-    let mut figures: Vec<Figure> = names.iter().flat_map(|name| of_phase(name)).collect();
+    let mut figures = synced_appends();
+    figures.extend(names.iter().flat_map(|name| of_phase(name)));
     figures.extend([
         ceiling("write_mb_per_s", "append", false),
         ceiling("read_mb_per_s", "poll", false),
@@ -66,7 +71,7 @@ pub(super) fn figures(a: &[Value], b: &[Value]) -> Vec<Figure> {
         key: share_key(name),
         lower_is_better: false,
         phase: (*name).to_owned(),
-        repeat: Repeat::Share,
+        repeat: Repeat::Share("engine", "ceiling"),
     }));
     let has = |figure: &Figure, runs: &[Value]| runs.iter().any(|run| figure.value(run).is_some());
     figures.retain(|figure| has(figure, a) || has(figure, b));
@@ -76,6 +81,16 @@ pub(super) fn figures(a: &[Value], b: &[Value]) -> Vec<Figure> {
 /// The key of a phase's share of the raw baseline.
 pub(super) fn share_key(phase: &str) -> String {
     format!("{phase}.summary.raw.share")
+}
+
+fn synced_appends() -> Vec<Figure> {
+    let figure =
+        |key, repeat| Figure { key, lower_is_better: false, phase: "append".to_owned(), repeat };
+    let (engine, raw) = ("with_sync_mb_per_s", "ceiling_with_sync_mb_per_s");
+    vec![
+        figure(format!("append.{WITH_SYNC}.mb_per_s"), Repeat::Median(engine)),
+        figure(format!("append.summary.{WITH_SYNC}.share"), Repeat::Share(engine, raw)),
+    ]
 }
 
 fn is_time(phase: &str) -> bool {
@@ -149,11 +164,9 @@ impl Figure {
         let one = |round: &Value| match self.repeat {
             Repeat::Median(key) | Repeat::Total(key) => round[key].as_f64(),
             Repeat::Percentile(key) => round["latency_us"][key].as_f64(),
-            Repeat::Share => Some(share(
-                round["engine"].as_f64()?,
-                round["ceiling"].as_f64()?,
-                is_time(&self.phase),
-            )),
+            Repeat::Share(engine, raw) => {
+                Some(share(round[engine].as_f64()?, round[raw].as_f64()?, is_time(&self.phase)))
+            }
             Repeat::Ratio => Some(round["engine"].as_f64()? / round["ceiling"].as_f64()?),
         };
         rounds.filter_map(one).filter(|value| value.is_finite()).collect()
@@ -162,7 +175,7 @@ impl Figure {
     fn may_give(&self, rounds: &[f64], value: f64) -> bool {
         let is_near = |a: f64, b: f64| (a - b).abs() <= SAME * a.abs().max(b.abs());
         match self.repeat {
-            Repeat::Share => true,
+            Repeat::Share(..) => true,
             Repeat::Median(_) | Repeat::Ratio => {
                 median(rounds).is_some_and(|median| is_near(median, value))
             }

@@ -10,6 +10,9 @@ use super::{Comparison, Held, Row};
 /// Differences of the environment that are listed; more are counted.
 const DIFFERENCES_SHOWN: usize = 12;
 
+const BURST_NOTE: &str =
+    "Only `with_sync` rows include the final sync. Other append rates are those of a burst.";
+
 impl Comparison {
     /// A table, warnings above it, conditions below.
     pub(crate) fn print(&self, gates: &[Held], out: &mut dyn Write) -> io::Result<()> {
@@ -44,6 +47,9 @@ impl Comparison {
         let shown = || self.rows.iter().filter(|row| self.shows(row, gates));
         for row in shown() {
             print_row(out, row, width)?;
+        }
+        if shown().any(|row| row.key == "append.mb_per_s") {
+            writeln!(out, "{BURST_NOTE}")?;
         }
         if shown().any(|row| row.key.starts_with("ratio.")) {
             writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;

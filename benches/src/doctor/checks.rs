@@ -162,6 +162,12 @@ fn alignment(machine: &Machine) -> Check {
 }
 
 fn file_system(machine: &Machine) -> Check {
+    let mut check = mount(machine);
+    check.found.extend(machine.file_system_note().map(|note| format!("; {note}")));
+    check
+}
+
+fn mount(machine: &Machine) -> Check {
     let name = "file system";
     let Some(mount) = &machine.file_system else { return unknown(name) };
     let found = format!("{} on {}", mount.kind, mount.source);

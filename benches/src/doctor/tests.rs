@@ -77,6 +77,14 @@ fn a_fit_machine_is_fit_without_a_word_of_advice() {
 }
 
 #[test]
+fn ext4_without_a_journal_is_named() {
+    let mut facts = fit();
+    facts.machine.ext4_journal = Some(false);
+    let check = &judged(&facts)["file system"];
+    assert!(check.standing == Standing::Fit && check.found.contains("no journal"), "{check:?}");
+}
+
+#[test]
 fn sync_methods_are_shown_side_by_side() {
     let found = &judged(&fit())["sync methods"].found;
     assert_eq!(found, "a durable append: dsync 4 ms, write+fdatasync 4.10 ms, thread 300 us");

@@ -30,6 +30,8 @@ pub(crate) struct Machine {
     pub(crate) uring: Uring,
     pub(crate) cgroup: Cgroup,
     pub(crate) file_system: Option<Mount>,
+    /// Whether ext4 has a journal; None if unknown, and on other file systems.
+    pub(crate) ext4_journal: Option<bool>,
     pub(crate) space: Option<Space>,
     pub(crate) direct_io: Option<Alignment>,
     pub(crate) device: Option<Device>,
@@ -58,11 +60,20 @@ impl Machine {
             uring: Uring::look(),
             cgroup: Cgroup::look(),
             file_system: Mount::of(dir),
+            ext4_journal: mount::ext4_journal(Path::new("/sys"), dir),
             space: mount::space(dir),
             direct_io: mount::alignment(dir),
             device: device_dir(dir).map(|disk| Device::read(&disk)),
             load: None,
         }
+    }
+
+    /// How the file system favours the results, if it is known to.
+    pub(crate) fn file_system_note(&self) -> Option<&'static str> {
+        (self.ext4_journal == Some(false)).then_some(
+            "this ext4 has no journal, which makes metadata updates cheap for the engine and the \
+             baseline alike",
+        )
     }
 
     /// The facts as JSON; every key is there, unknown ones null.
@@ -77,6 +88,8 @@ impl Machine {
         facts.insert("io_uring".into(), self.uring.to_json());
         facts.insert("cgroup".into(), cgroup::to_json(&self.cgroup));
         facts.insert("file_system".into(), json!(mount.map(|mount| &mount.kind)));
+        facts.insert("ext4_journal".into(), json!(self.ext4_journal));
+        facts.insert("file_system_note".into(), json!(self.file_system_note()));
         facts.insert("mount_options".into(), json!(mount.map(|mount| &mount.options)));
         facts.insert("mount_source".into(), json!(mount.map(|mount| &mount.source)));
         facts.insert("total_bytes".into(), json!(self.space.map(|space| space.total_bytes)));
@@ -101,7 +114,7 @@ impl Machine {
         let device = self.device.as_ref();
         let cpu_model = self.cpu.model.as_deref().unwrap_or("unknown CPU");
         format!(
-            "{} x {cpu_model}, Linux {}; {} on {} (scheduler {}, write cache {}, FUA {})",
+            "{} x {cpu_model}, Linux {}; {} on {} (scheduler {}, write cache {}, FUA {}){}",
             or_unknown(self.cpu.cpus),
             or_unknown(self.kernel.as_deref()),
             or_unknown(mount.map(|mount| &mount.kind)),
@@ -109,6 +122,7 @@ impl Machine {
             or_unknown(device.and_then(|device| device.scheduler.as_deref())),
             or_unknown(device.and_then(|device| device.write_cache.as_deref())),
             or_unknown(device.and_then(|device| device.fua)),
+            self.file_system_note().map_or(String::new(), |note| format!("; {note}")),
         )
     }
 }

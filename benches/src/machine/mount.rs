@@ -5,6 +5,8 @@ use std::path::Path;
 
 use rustix::fs::{AtFlags, CWD, StatxFlags, statvfs, statx};
 
+use super::text::read;
+
 /// The mount that holds a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Mount {
@@ -84,6 +86,20 @@ fn find(mountinfo: &str, number: (u32, u32), dir: &Path) -> Option<Mount> {
     candidates.max_by_key(|(rank, _)| *rank).map(|(_, mount)| mount)
 }
 
+/// Whether the ext4 that holds `dir` has a journal, according to the sysfs at `sys`. None for
+/// another file system, or if sysfs does not say.
+pub(super) fn ext4_journal(sys: &Path, dir: &Path) -> Option<bool> {
+    let device = fs::read_link(sys.join(device_link(dir)?)).ok()?;
+    let task = read(sys.join("fs/ext4").join(device.file_name()?).join("journal_task"))?;
+    if task == "<none>" { Some(false) } else { task.parse::<u32>().is_ok().then_some(true) }
+}
+
+/// The link in sysfs to the disk or partition that holds `dir`.
+fn device_link(dir: &Path) -> Option<String> {
+    let stat = statx(CWD, dir, AtFlags::empty(), StatxFlags::BASIC_STATS).ok()?;
+    Some(format!("dev/block/{}:{}", stat.stx_dev_major, stat.stx_dev_minor))
+}
+
 pub(super) fn space(dir: &Path) -> Option<Space> {
     let stat = statvfs(dir).ok()?;
     Some(Space {
@@ -126,6 +142,24 @@ mod tests {
         // A name that only begins like a mount point is not below it.
         assert_eq!(find((254, 0), "/database").kind, "ext4");
         assert_eq!(super::find("", (1, 2), Path::new("/")), None);
+    }
+
+    #[test]
+    fn the_journal_of_ext4_is_read_from_sysfs() {
+        let place = crate::place::tests::test_dir("machine-journal");
+        let (dir, sys) = (place.path(), place.path().join("sys"));
+        for folder in ["dev/block", "fs/ext4/sda2"] {
+            fs::create_dir_all(sys.join(folder)).unwrap();
+        }
+        let link = sys.join(device_link(dir).unwrap());
+        std::os::unix::fs::symlink("../../block/sda/sda2", link).unwrap();
+        assert_eq!(ext4_journal(&sys, dir), None);
+        // In a PID namespace, the journal's thread has the number 0.
+        for (task, expected) in [("<none>\n", Some(false)), ("0\n", Some(true)), ("?\n", None)] {
+            fs::write(sys.join("fs/ext4/sda2/journal_task"), task).unwrap();
+            assert_eq!(ext4_journal(&sys, dir), expected, "{task}");
+        }
+        fs::remove_dir_all(sys).unwrap();
     }
 
     #[test]

@@ -164,6 +164,7 @@ fn phase_json(phase: &Phase) -> Value {
         },
         "matched": phase.matched(),
         "with_sync": phase.with_sync(),
+        "equal_syncs": phase.equal_syncs(),
         "usage": used.map(|used| used.to_json(bytes, is_append.then_some(bytes))),
         "rounds": phase.rounds.iter().map(round_json).collect::<Vec<_>>(),
     })
@@ -185,6 +186,8 @@ fn round_json(round: &PhaseRound) -> Value {
         "engine": round.engine,
         "ceiling": round.ceiling,
         "matched": round.matched,
+        "with_sync_mb_per_s": round.synced.map(|(engine, _)| engine),
+        "ceiling_with_sync_mb_per_s": round.synced.map(|(_, raw)| raw),
         "series": series_json(&round.series, round.elapsed),
     })
 }

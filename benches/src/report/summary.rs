@@ -6,7 +6,9 @@ use serde::Serialize;
 use serde_json::Value;
 
 use super::json::ratio_key;
+use crate::size::human;
 use crate::stats::{including, share};
+use crate::units::{percent, quantity};
 
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
@@ -16,6 +18,7 @@ pub(super) struct Summary {
     pub(super) raw: Option<Share>,
     pub(super) matched: Option<Share>,
     pub(super) with_sync: Option<Share>,
+    equal_syncs: Option<Share>,
 }
 
 /// The engine's result compared with one baseline.
@@ -57,8 +60,34 @@ impl Summary {
                 &synced["ceiling_mb_per_s"],
                 &synced["ratio_interval_95"],
             ),
+            equal_syncs: compare(
+                synced["mb_per_s"].as_f64(),
+                &phase["equal_syncs"]["ceiling_mb_per_s"],
+                &Value::Null,
+            ),
         }
     }
+
+    /// A line on how often each side synced, given the JSON of the phase.
+    pub(super) fn syncs_line(&self, phase: &Value) -> Option<String> {
+        let count = |key: &str| phase["equal_syncs"][key].as_u64();
+        let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, human(count(bytes)?)));
+        let engine = side("engine_syncs", "engine_bytes").unwrap_or("on every write".to_owned());
+        let raw = side("ceiling_syncs", "ceiling_bytes")?;
+        let counts = format!("earlier syncs: engine {engine}, raw {raw}");
+        Some(match self.equal_syncs.as_ref().filter(|_| count("ceiling_syncs") > Some(0)) {
+            Some(equal) => {
+                let (share, rate) = (percent(equal.fraction), quantity(equal.baseline, "MB/s"));
+                format!("{share} of raw that syncs as often ({rate}); {counts}")
+            }
+            None => counts,
+        })
+    }
+}
+
+/// The prefix of a phase's plain rate. That of appends excludes the final sync, so it is a burst.
+pub(super) fn burst_prefix(phase: &str) -> &'static str {
+    if phase == "append" { "burst: " } else { "" }
 }
 
 /// Sets the `summary` key of every measured phase in the JSON of a run.

@@ -14,7 +14,7 @@ use super::*;
 use crate::account::Used;
 use crate::ceiling::{Granted, Iops, Pages, Synced};
 use crate::latency::Latency;
-use crate::results::{Pacing, PhaseRound, Series};
+use crate::results::{EqualSyncs, Pacing, PhaseRound, Series};
 use crate::run::Ended;
 use crate::stats::seconds::Seconds;
 
@@ -53,6 +53,7 @@ fn fill(phase: &mut Phase, bytes: u64, messages: u64, pairs: [(f64, f64); 3]) {
             ceiling: Some(ceiling),
             matched: (phase.name != "durable").then_some(ceiling * 0.9375),
             synced: (phase.name == "append").then_some((450.0, 600.0)),
+            equal_syncs: None,
         });
     }
 }
@@ -110,8 +111,17 @@ fn the_json_is_the_golden_one() {
     assert_eq!(json["settings"].take(), Settings::sample().to_json(1_048_256));
     json["program"]["commit"].take();
     json["machine"]["architecture"].take();
-    let golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
+    let mut golden: Value = serde_json::from_str(include_str!("golden.json")).unwrap();
     // The file also serves as a result of an older release. The golden text checks the summaries.
+    golden["machine"]["ext4_journal"] = Value::Null;
+    golden["machine"]["file_system_note"] = Value::Null;
+    for phase in ["append", "poll", "durable"] {
+        golden[phase]["equal_syncs"] = Value::Null;
+        for round in golden[phase]["rounds"].as_array_mut().unwrap() {
+            round["with_sync_mb_per_s"] = json!((phase == "append").then_some(450.0));
+            round["ceiling_with_sync_mb_per_s"] = json!((phase == "append").then_some(600.0));
+        }
+    }
     assert_eq!(json, summarised(golden), "\n{json:#}");
 }
 
@@ -472,4 +482,63 @@ fn a_printed_share_is_the_quotient_of_the_printed_figures() {
     assert!(text.contains("713 MB/s, 96.5 % of raw (sequential write: 739 MB/s)"), "{text}");
     assert!(text.contains("96.5 % of matched (739 MB/s)"), "{text}");
     assert_eq!(report(&outcome, |report| report.to_json())["ratio"]["append"], 0.5);
+}
+
+/// The text and the page, with ordinary spaces.
+fn text_and_page(report: &Report<'_>) -> [String; 2] {
+    let mut text = Vec::new();
+    report.print(&mut text).unwrap();
+    [String::from_utf8(text).unwrap(), html::page(&report.to_json()).replace('\u{a0}', " ")]
+}
+
+#[test]
+fn the_page_leads_with_the_final_sync_and_names_the_burst() {
+    let mut outcome = outcome();
+    let [_, page] = report(&outcome, text_and_page);
+    for words in [
+        "450 <small>MB/s with the final sync",
+        "75 % of raw speed with its sync (600 MB/s)",
+        "burst: 1,800 MB/s, 90 % of raw",
+        "append, round 1: 75 %",
+    ] {
+        assert!(page.contains(words), "{words}");
+    }
+    outcome.phases[0].rounds.iter_mut().for_each(|round| round.synced = None);
+    let [text, page] = report(&outcome, text_and_page);
+    assert!(text.contains("append   burst: 1,800") && page.contains("1,800 <small>MB/s, burst"));
+}
+
+#[test]
+fn reports_state_how_often_each_side_synced() {
+    for (syncs, counts) in [
+        (0, "engine 0 in 6.00 GB, raw 0 in 3.00 GB"),
+        (2, "engine 12 in 6.00 GB, raw 6 in 3.00 GB"),
+    ] {
+        let mut outcome = outcome();
+        for round in &mut outcome.phases[0].rounds {
+            round.equal_syncs = Some(EqualSyncs {
+                ceiling_mb_per_s: 500.0,
+                ceiling_syncs: syncs,
+                ceiling_bytes: 1_000_000_000,
+                engine_syncs: Some(2 * syncs),
+                engine_bytes: 2_000_000_000,
+            });
+        }
+        for shown in report(&outcome, text_and_page) {
+            assert!(shown.contains(counts), "{shown}");
+            assert_eq!(shown.contains("90 % of raw that syncs as often (500 MB/s)"), syncs > 0);
+        }
+    }
+}
+
+#[test]
+fn only_a_proven_lack_of_an_ext4_journal_is_reported() {
+    for ext4_journal in [Some(false), Some(true), None] {
+        let machine = &Machine { ext4_journal, ..Machine::default() };
+        let percentiles = Percentiles::default();
+        for shown in report(&outcome(), |it| text_and_page(&Report { machine, percentiles, ..*it }))
+        {
+            assert_eq!(shown.contains("ext4 has no journal"), ext4_journal == Some(false));
+        }
+    }
 }

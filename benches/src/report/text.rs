@@ -2,8 +2,10 @@
 
 use std::io::{self, Write};
 
+use serde_json::Value;
+
 use super::Report;
-use super::summary::{Share, Summary};
+use super::summary::{Share, Summary, burst_prefix};
 use crate::account::Used;
 use crate::ceiling::sweep::{describe, write_fio_hint};
 use crate::latency::Latency;
@@ -45,7 +47,7 @@ impl Report<'_> {
         writeln!(out)?;
         let json = self.to_json();
         for phase in &outcome.phases {
-            self.print_phase(out, phase, &Summary::of(&json, phase.name))?;
+            self.print_phase(out, phase, &json)?;
         }
         for note in outcome.notes.iter().chain(&self.doubts()) {
             writeln!(out, "\n{note}")?;
@@ -53,8 +55,9 @@ impl Report<'_> {
         Ok(())
     }
 
-    fn print_phase(&self, out: &mut dyn Write, phase: &Phase, summary: &Summary) -> io::Result<()> {
+    fn print_phase(&self, out: &mut dyn Write, phase: &Phase, run: &Value) -> io::Result<()> {
         let name = phase.name;
+        let summary = Summary::of(run, name);
         let Some(engine) = summary.engine else {
             return writeln!(out, "{name:<8} not run");
         };
@@ -70,13 +73,19 @@ impl Report<'_> {
             Some(raw) => compared(raw, "raw", &format!("{}: ", self.ceiling_words(phase))),
             None => "raw I/O baseline not measured".to_owned(),
         };
-        writeln!(out, "{name:<8} {}, {raw}", value(engine))?;
-        if let Some(matched) = &summary.matched {
-            writeln!(out, "{:<8} {}", "", compared(matched, "matched", ""))?;
-        }
-        if let Some(synced) = &summary.with_sync {
+        let synced = summary.with_sync.as_ref().map(|synced| {
             let raw = compared(synced, "raw with its sync", "");
-            writeln!(out, "{:<8} with the final sync {}, {raw}", "", value(synced.engine))?;
+            format!("{} with the final sync, {raw}", value(synced.engine))
+        });
+        let burst = burst_prefix(name);
+        let lines = [
+            synced,
+            summary.syncs_line(&run[name]),
+            Some(format!("{burst}{}, {raw}", value(engine))),
+            summary.matched.as_ref().map(|it| format!("{burst}{}", compared(it, "matched", ""))),
+        ];
+        for (number, line) in lines.into_iter().flatten().enumerate() {
+            writeln!(out, "{:<8} {line}", if number == 0 { name } else { "" })?;
         }
         self.print_latency(out, phase)?;
         print_usage(out, phase)?;

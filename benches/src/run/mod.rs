@@ -18,7 +18,7 @@ use std::io::ErrorKind;
 use std::time::{Duration, Instant};
 
 pub(crate) use self::fit::fit_to_disk;
-use self::preset::{Preset, Step};
+use self::preset::Step;
 use self::round::Runner;
 pub(crate) use self::settings::{Rate, Settings};
 use crate::ceiling::{Ceiling, Granted, Iops, Matched, Synced};
@@ -114,7 +114,7 @@ pub(crate) fn run<O: Opener>(
     }
     let Extent { plan, ceiling_bytes, has_room_for_matched } = extent(settings, place, &content)?;
     // A series of runs reports neither the matched baseline nor limits.
-    let is_detailed = !matches!(settings.preset, Preset::Sweep | Preset::Scale);
+    let is_detailed = !settings.preset.is_series();
     let matched = (is_detailed && settings.has(Step::Append) && has_room_for_matched)
         .then(|| Matched::new(ceiling_bytes, settings.partitions, settings.shape));
     let mut outcome = Outcome {

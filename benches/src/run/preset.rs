@@ -94,6 +94,11 @@ impl Preset {
         }
     }
 
+    /// Whether it consists of several runs.
+    pub(super) fn is_series(self) -> bool {
+        matches!(self, Preset::Sweep | Preset::Scale)
+    }
+
     /// What it is made of.
     pub(crate) fn workload(self) -> Workload {
         use Step::{Append, Durable, DurableShared, DurableSpread, Opening, Poll, Verify};

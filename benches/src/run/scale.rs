@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::series::{Row, Speed};
+use super::series::{LEGEND, Row, Speed};
 use super::{Outcome, Settings};
 use crate::args::RunArgs;
 use crate::units::{figure, percent};
@@ -63,7 +63,11 @@ impl Row for Point {
     fn heading(first: &Settings) -> String {
         let columns = |phase| format!("{phase:>8} MB/s  per shard  raw MB/s  of raw");
         let (append, poll) = (columns("append"), columns("poll"));
-        format!("runtime {}{}\nshards{append}{poll}", first.runtime, first.journal_words())
+        format!(
+            "runtime {}{}; {LEGEND}\nshards{append}  burst MB/s  of raw{poll}",
+            first.runtime,
+            first.journal_words()
+        )
     }
 
     fn new(settings: &Settings, outcome: &Outcome) -> Point {
@@ -79,12 +83,16 @@ impl Row for Point {
 
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:6}", self.shards)?;
-        [&self.append, &self.poll].into_iter().try_for_each(|phase| {
-            let Speed { mb_per_s, ceiling_mb_per_s, share, .. } = phase.total;
-            write!(f, "{:>13}{:>11}", figure(mb_per_s), figure(phase.mb_per_s_per_shard))?;
-            write!(f, "{:>10} {:>7}", figure(ceiling_mb_per_s), percent(share))
-        })
+        let columns = |speed: &Speed| {
+            let per_shard = speed.mb_per_s / f64::from(self.shards);
+            let [total, each, raw] =
+                [speed.mb_per_s, per_shard, speed.ceiling_mb_per_s].map(figure);
+            format!("{total:>13}{each:>11}{raw:>10} {:>7}", percent(speed.share))
+        };
+        let append = &self.append.total;
+        write!(f, "{:6}{}", self.shards, columns(&append.synced()))?;
+        write!(f, "{:>12} {:>7}", figure(append.mb_per_s), percent(append.share))?;
+        f.write_str(&columns(&self.poll.total))
     }
 }
 

@@ -9,6 +9,9 @@ use crate::args::RunArgs;
 use crate::results::Phase;
 use crate::stats::share;
 
+/// Explains the columns of appends, above the table.
+pub(super) const LEGEND: &str = "append includes the final sync, and burst does not";
+
 /// The result of one run of a series: a line of its table, and an element of its JSON.
 pub(crate) trait Row: Display + Serialize {
     /// The settings of every run, on a machine with `cpus` CPUs. Never empty.
@@ -21,7 +24,7 @@ pub(crate) trait Row: Display + Serialize {
 }
 
 /// A phase's throughput and that of the raw I/O baseline. What was not measured is NaN.
-#[derive(Serialize)]
+#[derive(Clone, Serialize)]
 pub(super) struct Speed {
     pub(super) mb_per_s: f64,
     pub(super) ceiling_mb_per_s: f64,
@@ -29,6 +32,9 @@ pub(super) struct Speed {
     pub(super) share: f64,
     /// The median of the rounds' ratios.
     of_ceiling: f64,
+    /// The same figures including the final sync. Only appends have them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    with_sync: Option<Box<Speed>>,
 }
 
 impl Speed {
@@ -36,11 +42,19 @@ impl Speed {
         let [mb_per_s, ceiling_mb_per_s, of_ceiling] =
             [Phase::engine, Phase::ceiling_figure, Phase::ratio]
                 .map(|value| outcome.phase(phase).and_then(value).unwrap_or(f64::NAN));
-        Speed {
-            mb_per_s,
-            ceiling_mb_per_s,
-            share: share(mb_per_s, ceiling_mb_per_s, false),
-            of_ceiling,
-        }
+        let synced = outcome.phase(phase).and_then(Phase::with_sync);
+        let with_sync =
+            synced.map(|it| Box::new(Speed::new(it.mb_per_s, it.ceiling_mb_per_s, it.ratio)));
+        Speed { with_sync, ..Speed::new(mb_per_s, ceiling_mb_per_s, of_ceiling) }
+    }
+
+    fn new(mb_per_s: f64, ceiling_mb_per_s: f64, of_ceiling: f64) -> Speed {
+        let share = share(mb_per_s, ceiling_mb_per_s, false);
+        Speed { mb_per_s, ceiling_mb_per_s, share, of_ceiling, with_sync: None }
+    }
+
+    /// The figures including the final sync.
+    pub(super) fn synced(&self) -> Speed {
+        self.with_sync.as_deref().cloned().unwrap_or(Speed::new(f64::NAN, f64::NAN, f64::NAN))
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::series::{Row, Speed};
+use super::series::{LEGEND, Row, Speed};
 use super::{Outcome, Settings};
 use crate::account::Used;
 use crate::args::{RunArgs, Span};
@@ -15,8 +15,8 @@ const BATCH_MESSAGES: [u32; 3] = [10, 100, 1000];
 const READERS: [u32; 5] = [1, 4, 16, 64, 256];
 
 /// The heading above the printed points.
-const HEADING: &str =
-    "batch partitions readers  append MB/s  of raw  poll MB/s  of raw  read per byte";
+const HEADING: &str = "batch partitions readers  append MB/s  of raw  burst MB/s  of raw  poll MB/s  of raw  \
+                       read per byte";
 
 /// The runs of the sweep. A flag fixes its dimension; each reader needs a partition.
 fn grid(args: &RunArgs, cpus: usize) -> Result<Vec<Settings>, String> {
@@ -66,7 +66,7 @@ impl Row for Point {
 
     fn heading(first: &Settings) -> String {
         format!(
-            "runtime {}{}, shards {}\n{HEADING}",
+            "runtime {}{}, shards {}; {LEGEND}\n{HEADING}",
             first.runtime,
             first.journal_words(),
             first.shards
@@ -93,7 +93,7 @@ impl Row for Point {
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:5} {:10} {:7}", self.batch_messages, self.partitions, self.readers)?;
-        for (speed, width) in [(&self.append, 13), (&self.poll, 11)] {
+        for (speed, width) in [(&self.append.synced(), 13), (&self.append, 12), (&self.poll, 11)] {
             write!(f, "{:>width$} {:>7}", figure(speed.mb_per_s), percent(speed.share))?;
         }
         write!(f, "{:>15}", figure(self.read_amplification))?;

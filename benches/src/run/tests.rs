@@ -243,6 +243,15 @@ fn every_phase_of_every_round_is_measured() {
 }
 
 #[test]
+fn the_baseline_syncs_as_often_as_the_engine_did() {
+    // The log in memory counts one sync per batch, and a batch is longer than two blocks.
+    let large = Settings { sizes: Sizes::fixed(10, 1000), total_bytes: 100_000, ..settings() };
+    let outcome = run_in("run-equal-syncs", &large, Fault::None).unwrap();
+    let equal = outcome.phase("append").unwrap().equal_syncs().unwrap();
+    assert_eq!((equal.engine_syncs, equal.ceiling_syncs), (Some(10), 10));
+}
+
+#[test]
 fn shared_partitions_keep_each_producers_order() {
     let shared = Settings { partitions: 2, producers: 5, ..settings() };
     run_in("run-shared", &shared, Fault::None).unwrap();

@@ -29,16 +29,16 @@ fn the_text_the_page_compare_and_the_json_agree() {
     let share = |start| between(between(&text, start, "\n"), ", ", " of raw");
     let p50 = between(&text, "\ndurable  ", ",");
     assert!(text.contains(&format!("p50 {p50},")), "{text}");
-    for (key, shown, is_compared) in [
-        ("durable.latency_us.p50", p50, true),
-        ("durable.summary.raw.share", share("\ndurable "), true),
-        ("append.summary.raw.share", share("\nappend "), true),
-        ("append.summary.with_sync.share", share("with the final sync"), false),
+    for (key, shown) in [
+        ("durable.latency_us.p50", p50),
+        ("durable.summary.raw.share", share("\ndurable ")),
+        ("append.summary.raw.share", share("burst: ")),
+        ("append.summary.with_sync.share", share("\nappend ")),
     ] {
         let value = key.split('.').fold(&run, |value, key| &value[key]).as_f64().unwrap();
         assert!((parse(shown) / value - 1.0).abs() < 0.0051, "{key}: {shown} for {value}");
         assert!(page.contains(shown), "{key}: {shown}");
-        assert!(!is_compared || between(&compared, key, "\n").contains(shown), "{compared}");
+        assert!(between(&compared, key, "\n").contains(shown), "{compared}");
     }
     assert!(!compared.contains("ratio."), "{compared}");
     assert!(ran(&dir, "compare a a --fail-if ratio.append<-5%", 0).contains("\nratio.append "));

@@ -14,4 +14,5 @@ mod schema;
 mod series;
 mod signals;
 mod support;
+mod synced;
 mod width;

@@ -254,7 +254,7 @@ fn scale_reports_and_draws_throughput_per_shard() {
         }
     }
     let page = fs::read_to_string(dir.join("page")).unwrap();
-    assert_eq!(page.matches("<circle").count(), 4 * 2 * 3);
+    assert_eq!(page.matches("<circle").count(), 6 * 2 * 3);
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn a_sweep_reports_and_draws_every_point() {
     assert_eq!(readers, [1, 4, 1, 4, 1, 4]);
     assert!(points.iter().all(|point| point["poll"]["mb_per_s"].as_f64() > Some(0.0)));
     let page = std::fs::read_to_string(dir.join("sweep.html")).unwrap();
-    assert_eq!(page.matches("<circle").count(), 3 * points.len());
+    assert_eq!(page.matches("<circle").count(), 4 * points.len());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::charts::Phase;
 use super::markup::{escape, figure, quantity, text};
-use crate::report::summary::Summary;
+use crate::report::summary::{Share, Summary, burst_prefix};
 use crate::units::{percent, scaled};
 
 const NOTE: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
@@ -26,35 +26,46 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
     let Phase { name, colour, json } = phase;
     let unit = text(json, "/figure/unit");
     let summary = Summary::of(run, name);
-    let (result, result_unit) = scaled(summary.engine.unwrap_or(f64::NAN), unit);
+    let (synced, burst) = (summary.with_sync.as_ref(), burst_prefix(name));
+    let main = synced.map(|synced| synced.engine).or(summary.engine);
+    let (result, result_unit) = scaled(main.unwrap_or(f64::NAN), unit);
     let result_unit = escape(result_unit);
-    let is_time = json["figure"]["lower_is_better"] == true;
+    let kind = match synced {
+        Some(_) => " with the final sync",
+        None if json["figure"]["lower_is_better"] == true => ", median",
+        None if burst.is_empty() => "",
+        None => ", burst",
+    };
     let mut card = format!(
         "<div class=\"card\"><h3>{}</h3><div class=\"big\">{result} \
-         <small>{result_unit}{}</small></div>\n",
+         <small>{result_unit}{kind}</small></div>\n",
         escape(name),
-        if is_time { ", median" } else { "" },
     );
-    if let Some(raw) = summary.raw {
-        let _ = writeln!(
-            card,
-            "<div class=\"meter\"><span class=\"b{colour}\" style=\"width:{:.1}%\"></span></div>\
-             <p>{} % of raw speed ({}){}</p>{}",
-            (raw.fraction * 100.0).clamp(0.0, 100.0),
-            figure(raw.fraction * 100.0),
-            quantity(Some(raw.baseline), unit),
+    let compared = |prefix: &str, share: &Share, baseline: &str| {
+        format!(
+            "<p>{prefix}{} of {baseline} ({}){}</p>{}\n",
+            percent(share.fraction),
+            quantity(Some(share.baseline), unit),
             if json["loop"] == "open" { ", limited by --rate" } else { "" },
-            raw.interval_95.map(interval).unwrap_or_default(),
+            share.interval_95.map(interval).unwrap_or_default(),
+        )
+    };
+    if let Some(share) = synced.or(summary.raw.as_ref()) {
+        let _ = write!(
+            card,
+            "<div class=\"meter\"><span class=\"b{colour}\" style=\"width:{:.1}%\"></span></div>",
+            (share.fraction * 100.0).clamp(0.0, 100.0),
         );
     }
-    if let Some(matched) = summary.matched {
-        let (share, rate) = (percent(matched.fraction), quantity(Some(matched.baseline), unit));
-        let _ = writeln!(card, "<p>{share} of matched ({rate})</p>");
+    card.extend(synced.map(|synced| compared("", synced, "raw speed with its sync")));
+    card.extend(summary.syncs_line(json).map(|line| format!("<p>{line}</p>\n")));
+    if let Some(raw) = &summary.raw {
+        let rate = synced.map(|_| format!("{burst}{}, ", quantity(Some(raw.engine), unit)));
+        card += &compared(&rate.unwrap_or_default(), raw, "raw speed");
     }
-    if let Some(synced) = summary.with_sync {
-        let [rate, raw] = [synced.engine, synced.baseline].map(|rate| quantity(Some(rate), unit));
-        let share = percent(synced.fraction);
-        let _ = writeln!(card, "<p>With the final sync: {rate}, {share} of raw ({raw})</p>");
+    if let Some(matched) = &summary.matched {
+        let (share, rate) = (percent(matched.fraction), quantity(Some(matched.baseline), unit));
+        let _ = writeln!(card, "<p>{burst}{share} of matched ({rate})</p>");
     }
     if let Some(resource) = json["limit"]["resource"].as_str() {
         let limit = match resource {

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::markup::{escape, figure, number, text};
 use super::plot::{Axis, Plot};
+use crate::report::summary::burst_prefix;
 use crate::stats;
 
 /// Colours there are; a phase beyond them shares one.
@@ -39,6 +40,16 @@ impl Phase<'_> {
 
     fn class(&self) -> String {
         format!("c{}", self.colour)
+    }
+
+    /// The name in a legend, for figures without the final sync.
+    fn plain_label(&self) -> String {
+        format!("{}{}", burst_prefix(self.name), self.name)
+    }
+
+    /// Whether the rounds have rates with the final sync. Those of older releases do not.
+    fn has_synced_rounds(&self) -> bool {
+        self.rounds().any(|round| round["with_sync_mb_per_s"].is_number())
     }
 
     /// True where the ceiling is a throughput, so that it can stand in a chart of throughput.
@@ -103,7 +114,7 @@ pub(super) fn throughput(phases: &[Phase<'_>]) -> Option<String> {
         let dashed = format!("{} dashed", phase.class());
         plot.line(&dashed, ceilings);
         plot.line(&phase.class(), engine);
-        plot.name(&phase.class(), phase.name);
+        plot.name(&phase.class(), &phase.plain_label());
         let ceiling = text(phase.json, "/figure/ceiling_is");
         plot.name(&dashed, &format!("raw I/O baseline: {ceiling}"));
     }
@@ -113,7 +124,11 @@ pub(super) fn throughput(phases: &[Phase<'_>]) -> Option<String> {
 /// Each round's share of the ceiling that was measured beside it.
 pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
     let share = |phase: &Phase<'_>, round: &Value| {
-        let (engine, ceiling) = (number(round, "/engine")?, number(round, "/ceiling")?);
+        let (engine, ceiling) = match phase.has_synced_rounds() {
+            true => ("/with_sync_mb_per_s", "/ceiling_with_sync_mb_per_s"),
+            false => ("/engine", "/ceiling"),
+        };
+        let (engine, ceiling) = (number(round, engine)?, number(round, ceiling)?);
         let lower_is_better = phase.json["figure"]["lower_is_better"].as_bool()?;
         let share = stats::share(engine, ceiling, lower_is_better);
         share.is_finite().then_some(share * 100.0)
@@ -146,7 +161,11 @@ pub(super) fn rounds(phases: &[Phase<'_>]) -> Option<String> {
             let title = format!("{}, round {:.0}: {} %", phase.name, point.0, figure(point.1));
             plot.dot(&phase.class(), *point, &title);
         }
-        plot.name(&phase.class(), phase.name);
+        let label = match phase.has_synced_rounds() {
+            true => format!("{} with the final sync", phase.name),
+            false => phase.plain_label(),
+        };
+        plot.name(&phase.class(), &label);
     }
     plot.name("limit dashed", "raw I/O baseline");
     Some(plot.draw("Percentage of the raw I/O baseline per round"))

@@ -27,6 +27,9 @@ blocking threads where io_uring is unavailable) on the same disk, so changes in 
 median divided by the baseline&#39;s. For a latency it is the \
 raw time divided by the engine&#39;s. Its 95 % confidence interval comes from the ratios of \
 the rounds, and needs 6 of them.</p>
+<p>The main figure of append includes the final sync, as does its baseline. All its other rates \
+are those of the burst before that sync, which may only have reached a write cache. If the engine \
+also synced earlier, the raw baseline is repeated with as many syncs per byte.</p>
 <p>The matched baseline adds the work that no log can avoid: it uses several files, copies every \
 byte that it writes and checksums every byte that it reads. A resource is named as the limit if \
 the phase used at least 80 % of it.</p>
@@ -114,6 +117,7 @@ fn header(title: &str, run: &Value) -> String {
         number(run, "/started_unix_s").map(date),
         known(format!("{}{}", cpus.unwrap_or_default(), text(machine, "/cpu_model"))),
         known(text(machine, "/kernel").to_owned()).map(|kernel| format!("Linux {kernel}")),
+        known(text(machine, "/file_system_note").to_owned()),
         known(format!("corelog-bench {}{commit}", text(run, "/program/version"))),
         (run["settings"]["journal"] == true).then(|| "journal".to_owned()),
         (text(run, "/ended") == "interrupted").then(|| "interrupted".to_owned()),
@@ -133,8 +137,10 @@ fn date(unix_s: f64) -> String {
 /// A row of a table over the phases: its words, and where the figure stands.
 type Row = (&'static str, &'static str);
 
-const FIGURES: [Row; 15] = [
-    ("MB/s, median round", "/mb_per_s"),
+const FIGURES: [Row; 17] = [
+    ("MB/s with the final sync, median round", "/with_sync/mb_per_s"),
+    ("% of raw speed with its sync", "/summary/with_sync/share"),
+    ("MB/s, median round (append: burst)", "/mb_per_s"),
     ("messages per second, median round", "/messages_per_s"),
     ("operations per second, median round", "/operations_per_s"),
     ("operations, all rounds", "/operations"),
@@ -147,8 +153,8 @@ const FIGURES: [Row; 15] = [
     ("max", "/latency_us/max"),
     ("service time p50", "/service_latency_us/p50"),
     ("service time p99", "/service_latency_us/p99"),
-    ("% of raw speed", "/summary/raw/share"),
-    ("% of matched", "/summary/matched/share"),
+    ("% of raw speed (append: burst)", "/summary/raw/share"),
+    ("% of matched speed (append: burst)", "/summary/matched/share"),
 ];
 
 const COSTS: [Row; 26] = [

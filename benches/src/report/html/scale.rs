@@ -8,20 +8,25 @@ use super::plot::{Axis, Plot};
 /// All charts; `points` are ordered by shard count.
 pub(super) fn charts(points: &[Value]) -> String {
     [
-        chart(points, "Appends per shard", "append", true),
-        chart(points, "Cold polls per shard", "poll", true),
-        chart(points, "Appends in total", "append", false),
-        chart(points, "Cold polls in total", "poll", false),
+        chart(points, "Appends per shard, with the final sync", "/append/with_sync", true),
+        chart(points, "Cold polls per shard", "/poll", true),
+        chart(points, "Appends in total, with the final sync", "/append/with_sync", false),
+        chart(points, "Cold polls in total", "/poll", false),
+        chart(points, "Append bursts per shard", "/append", true),
+        chart(points, "Append bursts in total", "/append", false),
     ]
     .concat()
 }
 
-fn chart(points: &[Value], title: &str, phase: &str, per_shard: bool) -> String {
+fn chart(points: &[Value], title: &str, path: &str, per_shard: bool) -> String {
+    if points.iter().all(|point| point.pointer(path).is_none()) {
+        return String::new();
+    }
     let positions = || (0..).map(f64::from);
     let dots = |key: &str| -> Vec<_> {
         let dot = |(x, point): (f64, &Value)| {
             let divisor = if per_shard { point["shards"].as_f64()? } else { 1.0 };
-            Some((x, point[phase][key].as_f64()? / divisor))
+            Some((x, point.pointer(path)?[key].as_f64()? / divisor))
         };
         positions().zip(points).filter_map(dot).filter(|(_, y)| y.is_finite()).collect()
     };

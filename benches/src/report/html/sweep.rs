@@ -8,14 +8,18 @@ use super::plot::{Axis, Plot};
 /// All charts; `points` are ordered by batch size.
 pub(super) fn charts(points: &[Value]) -> String {
     [
+        chart(points, "Appends, with the final sync", "MB/s", "/append/with_sync/mb_per_s"),
         chart(points, "Cold polls", "MB/s", "/poll/mb_per_s"),
         chart(points, "Read amplification", "bytes read per byte", "/read_amplification"),
-        chart(points, "Appends", "MB/s", "/append/mb_per_s"),
+        chart(points, "Append bursts", "MB/s", "/append/mb_per_s"),
     ]
     .concat()
 }
 
 fn chart(points: &[Value], title: &str, unit: &str, path: &str) -> String {
+    if points.iter().all(|point| point.pointer(path).is_none()) {
+        return String::new();
+    }
     let value = |point: &Value| number(point, path).unwrap_or(f64::NAN);
     let lines = || points.chunk_by(|a, b| a["batch_messages"] == b["batch_messages"]);
     let label = |point: &Value| format!("{} / {}", point["readers"], point["partitions"]);

@@ -5,12 +5,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::{Begin, Outcome, Runner, State, ring_rate, uninterrupted};
-use crate::ceiling::{Matched, Measured};
+use crate::ceiling::{Cadence, Matched, Measured};
 use crate::phases::follow::{self, Follow, From};
 use crate::phases::moved::Moved;
 use crate::phases::plan::Sent;
 use crate::phases::produce::{self, Go, Load, SendTimes};
 use crate::phases::schedule::Schedule;
+use crate::results::EqualSyncs;
 use crate::run::NO_APPEND;
 use crate::run_error::RunError;
 use crate::stats::{mb_per_s, overall_rate};
@@ -101,6 +102,10 @@ impl<O: Opener> Runner<'_, O> {
         let synced = overall_rate(&rates(|raw| raw.synced)).map(|raw| {
             (mb_per_s(append.bytes, append.elapsed().max(synced_at - append.start())), raw)
         });
+        let equal_syncs = match (synced, used.engine_syncs) {
+            (Some((_, raw)), Some(syncs)) => self.sync_as_often(syncs, append.bytes, raw)?,
+            _ => None,
+        };
         let round = state.number + 1;
         if settings.duration.is_some() && append.exhausted_plan {
             outcome.notes.push(format!(
@@ -115,7 +120,7 @@ impl<O: Opener> Runner<'_, O> {
         // The matched writes had the disk to themselves, unlike appends during a catch-up.
         let matched = matched.filter(|_| settings.catch_up == 0);
         if let Some(round) = self.add(outcome, "append", (append, used.clone()), written) {
-            (round.matched, round.synced) = (matched, synced);
+            (round.matched, round.synced, round.equal_syncs) = (matched, synced, equal_syncs);
         }
         for (name, moved, ceiling) in [("tail", tail, written), ("catch_up", catch_up, read)] {
             if let Some(moved) = moved {
@@ -123,6 +128,44 @@ impl<O: Opener> Runner<'_, O> {
             }
         }
         Ok(())
+    }
+
+    /// Repeats the raw baseline with as many syncs per byte as the engine made. If that is none,
+    /// the result is `synced_once`, the MB/s that it has already reached with only a final sync.
+    fn sync_as_often(
+        &self,
+        syncs: u64,
+        engine_bytes: u64,
+        synced_once: f64,
+    ) -> Result<Option<EqualSyncs>, RunError> {
+        let (settings, ceiling_bytes) = (self.settings, self.ceiling_bytes);
+        if engine_bytes == 0 || settings.preset.is_series() || self.interrupt.is_raised() {
+            return Ok(None);
+        }
+        let engine_syncs = (!settings.log.enforce_fsync).then_some(syncs);
+        let cadence = match engine_syncs {
+            Some(syncs) => Cadence {
+                syncs: (syncs as f64 * ceiling_bytes as f64 / engine_bytes as f64).round() as u64,
+                // A partition has one sync in flight at a time.
+                concurrent: u64::from(settings.partitions).div_ceil(settings.shape.rings as u64),
+            },
+            None => Cadence { syncs: u64::MAX, concurrent: u64::MAX },
+        };
+        let result = |ceiling_mb_per_s, ceiling_syncs, ceiling_bytes| EqualSyncs {
+            ceiling_mb_per_s,
+            ceiling_syncs,
+            ceiling_bytes,
+            engine_syncs,
+            engine_bytes,
+        };
+        if cadence.syncs == 0 {
+            return Ok(Some(result(synced_once, 0, ceiling_bytes)));
+        }
+        self.ceiling.remove_files(settings.shape.rings)?;
+        self.place.settle()?;
+        let raw =
+            uninterrupted(self.ceiling.write_syncing(ceiling_bytes, settings.shape, cadence))?;
+        Ok(raw.map(|(raw, syncs)| result(mb_per_s(raw.bytes, raw.elapsed), syncs, raw.bytes)))
     }
 
     fn produce_and_follow(

@@ -295,6 +295,7 @@ impl<O: Opener> Runner<'_, O> {
             ceiling,
             matched: None,
             synced: None,
+            equal_syncs: None,
         });
         phase.rounds.last_mut()
     }

@@ -1,0 +1,65 @@
+//! Reports lead with the append rate that includes the final sync.
+
+use std::fs;
+
+use serde_json::{Value, json};
+
+use crate::support::{as_its_schema_says, dir, json, ran};
+
+#[test]
+fn compare_leads_with_the_final_sync_and_keeps_the_meaning_of_conditions() {
+    let dir = dir("synced-compare");
+    let old: Value = serde_json::from_str(include_str!("../../src/report/golden.json")).unwrap();
+    fs::write(dir.join("old"), old.to_string()).unwrap();
+    for (name, rate) in [("a", 450), ("b", 300)] {
+        let mut run = old.clone();
+        run["machine"]["ext4_journal"] = json!(false);
+        run["machine"]["file_system_note"] = json!("a note");
+        run["append"]["with_sync"]["mb_per_s"] = json!(rate);
+        let round = json!({"with_sync_mb_per_s": rate, "ceiling_with_sync_mb_per_s": 600});
+        run["append"]["rounds"] = json!(vec![round; 9]);
+        fs::write(dir.join(name), run.to_string()).unwrap();
+    }
+    let text = ran(&dir, "compare a b", 0);
+    let mut rows = text.lines().filter(|line| line.starts_with("append."));
+    for key in ["append.with_sync.mb_per_s", "append.summary.with_sync.share"] {
+        let row = rows.next().unwrap();
+        assert!(row.starts_with(key) && row.ends_with("worse"), "{text}");
+    }
+    let text = ran(&dir, "compare old b --fail-if mb_per_s<-5% --fail-if share<-5%", 0);
+    assert!(!text.contains("environments differ"), "{text}");
+    ran(&dir, "compare old b --fail-if append.with_sync.mb_per_s<-5%", 1);
+}
+
+#[test]
+fn with_enforce_fsync_the_baseline_syncs_every_write() {
+    let dir = dir("synced-enforced");
+    let flags = "run --total 40K --rounds 1 --shards 1 --partitions 1 --batch-messages 4 \
+                 --ceiling-block 8KiB --enforce-fsync --durable-samples 0 --json a --html page";
+    let text = ran(&dir, flags, 0);
+    for shown in [text, fs::read_to_string(dir.join("page")).unwrap()] {
+        for words in ["of raw that syncs as often", "engine on every write"] {
+            assert!(shown.contains(words), "{shown}");
+        }
+    }
+    let run = json(&dir.join("a"));
+    as_its_schema_says("run", &run);
+    let count = |key: &str| run["append"]["equal_syncs"][key].as_u64().unwrap();
+    assert_eq!(count("ceiling_syncs") * 8192, count("ceiling_bytes"));
+}
+
+#[test]
+fn a_series_shows_the_final_sync_before_the_burst() {
+    let dir = dir("synced-series");
+    for (preset, columns) in [("scale", [1, 5]), ("sweep", [3, 5])] {
+        let flags = "--total 100K --rounds 1 --shards 1 --partitions 1 --batch-messages 10";
+        let text = ran(&dir, &format!("run {preset} {flags} --json a"), 0).replace([',', '%'], "");
+        let row = text.lines().skip_while(|line| !line.contains("burst MB/s")).nth(1).unwrap();
+        let cells: Vec<f64> = row.split_whitespace().map_while(|it| it.parse().ok()).collect();
+        let append = &json(&dir.join("a"))[0]["append"];
+        for (column, rate) in columns.into_iter().zip([&append["with_sync"], append]) {
+            let rate = rate["mb_per_s"].as_f64().unwrap();
+            assert!((cells[column] / rate - 1.0).abs() < 0.0051, "{rate} in {text}");
+        }
+    }
+}
