@@ -186,10 +186,10 @@ impl EngineBuilder {
 
     /// Whether threads poll briefly for an event that they expect, instead of sleeping. Default true.
     ///
-    /// A thread that blocks on a shard's only append, flush, poll or offset store polls for up to 400 us,
-    /// and so does the shard. A loop of such calls is much faster, but keeps both CPUs busy. They stop
-    /// when responses are slower or other threads need the CPUs, and an idle engine never polls. On the
-    /// ring runtime, a shard also polls for a lone I/O operation, by the same rules.
+    /// While a thread blocks on a shard's only append, flush, poll or offset store, the shard polls for up
+    /// to 400 us. The thread polls too if responses take less than 30 us on average, as those from memory
+    /// do. Both stop when responses are slower or other threads need the CPUs, and an idle engine never
+    /// polls. On the ring runtime, a shard also polls for a lone I/O operation, by the same rules.
     ///
     /// It has no effect where [`spin`](Self::spin) has none.
     pub fn anticipate(mut self, anticipate: bool) -> Self {

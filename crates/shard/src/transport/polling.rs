@@ -3,6 +3,9 @@
 //! A thread yields its CPU while it polls, because the kernel may need it to complete the I/O. Each thread
 //! keeps an account of the time that polling has saved and lost, and stops for a while when it has
 //! lost more: on a slow device, between rare requests, or on a CPU that another thread wants.
+//!
+//! Only the shard polls for the disk. A caller that also did so would double the CPU time of a durable
+//! append, so its account is charged for all the time that it polls.
 
 use std::cell::Cell;
 use std::sync::atomic::AtomicUsize;
@@ -87,12 +90,7 @@ pub enum Expected {
 impl Scheduler {
     /// Polls until `is_done`. Returns false if it is better to sleep.
     pub fn poll(&self, expected: Expected, is_done: impl Fn() -> bool) -> bool {
-        let Some(mut wait) = self.begin(expected) else { return false };
-        loop {
-            if let Some(has_paid) = wait.step(&is_done) {
-                return has_paid;
-            }
-        }
+        self.begin(expected).is_some_and(|wait| wait.finish(is_done))
     }
 
     /// Begins a period of polling, unless this thread is pausing.
@@ -103,8 +101,14 @@ impl Scheduler {
             Expected::Anything(time) => (time.as_nanos().try_into().unwrap_or(u64::MAX), true),
         };
         let now_ns = (self.ticks)();
-        let wait =
-            Wait { scheduler: self, limit_ns, is_forced, began_ns: now_ns, checked_ns: now_ns };
+        let wait = Wait {
+            scheduler: self,
+            limit_ns,
+            is_forced,
+            is_charged: false,
+            began_ns: now_ns,
+            checked_ns: now_ns,
+        };
         (is_forced || now_ns >= ACCOUNT.get().paused_until_ns).then_some(wait)
     }
 }
@@ -127,8 +131,10 @@ impl Polling {
 
     /// On a caller's thread: returns when `is_answered`, or when it is better to sleep.
     pub(crate) fn await_response(&self, is_answered: impl Fn() -> bool) {
-        if self.note_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed) {
-            self.scheduler.poll(Expected::Response, is_answered);
+        if self.note_cpu(&self.caller_cpu) != self.shard_cpu.load(Relaxed)
+            && let Some(wait) = self.scheduler.begin(Expected::Response)
+        {
+            Wait { is_charged: true, ..wait }.finish(is_answered);
         }
     }
 
@@ -159,22 +165,34 @@ pub(crate) struct Wait<'a> {
     limit_ns: u64,
     /// It neither yields nor counts towards the account.
     is_forced: bool,
+    /// It pays off only if it is shorter than a sleep and a wake-up.
+    is_charged: bool,
     began_ns: u64,
     checked_ns: u64,
 }
 
 impl Wait<'_> {
+    /// Polls until the wait is over, and returns whether it has paid off.
+    fn finish(mut self, is_done: impl Fn() -> bool) -> bool {
+        loop {
+            if let Some(has_paid) = self.step(&is_done) {
+                return has_paid;
+            }
+        }
+    }
+
     /// Polls for a moment and yields the CPU. If the wait is over, returns whether it has paid off.
     pub(crate) fn step(&mut self, is_done: impl Fn() -> bool) -> Option<bool> {
         let mut yield_ns = None;
         loop {
             let now_ns = (self.scheduler.ticks)();
             let pause_ns = now_ns.saturating_sub(std::mem::replace(&mut self.checked_ns, now_ns));
+            let polled_ns = now_ns.saturating_sub(self.began_ns);
             let gain_ns = if pause_ns > PREEMPTED_NS && !self.is_forced {
                 -(pause_ns as i64)
             } else if is_done() {
-                SAVED_NS
-            } else if now_ns.saturating_sub(self.began_ns) >= self.limit_ns {
+                if self.is_charged { SAVED_NS - polled_ns as i64 } else { SAVED_NS }
+            } else if polled_ns >= self.limit_ns {
                 // This cost CPU time, but delayed nothing.
                 -(self.limit_ns as i64 / 4)
             } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + SPIN_NS) {
@@ -210,24 +228,37 @@ mod tests {
         Polling::new(Scheduler { ticks: || pass(1_000), yield_cpu, cpu: || CPU.get() })
     }
 
-    /// How many of 10,000 calls, one per millisecond, poll for a response that takes `response_ns`.
-    fn polled_calls(response_ns: u64, yield_cpu: fn()) -> usize {
+    type Waiter = fn(&Polling, &dyn Fn() -> bool);
+    const CALLER: Waiter = |polling, is_done| polling.await_response(is_done);
+    const SHARD: Waiter =
+        |polling, is_done| _ = polling.scheduler.poll(Expected::Response, is_done);
+
+    /// How many of 10,000 waits, one per millisecond, poll for a response that takes `response_ns`.
+    fn polled_waits(waiter: Waiter, response_ns: u64, yield_cpu: fn()) -> usize {
         let polling = with_shard_on_cpu_0(yield_cpu);
         CPU.set(1);
         let polls = |_: &u32| {
             let began_ns = pass(1_000_000) + 1_000_000;
-            polling.await_response(|| pass(0) >= began_ns + response_ns);
+            waiter(&polling, &|| pass(0) >= began_ns + response_ns);
             pass(0) > began_ns + 1_000
         };
         (0..10_000).filter(polls).count()
     }
 
     #[test]
-    fn a_caller_polls_only_while_that_pays() {
-        assert_eq!(polled_calls(100_000, || {}), 10_000);
-        assert!(polled_calls(900_000, || {}) < 150, "a slow device");
-        assert!(polled_calls(100_000, || {}) > 7_500, "a fast one again");
-        assert!(polled_calls(100_000, || _ = pass(3_000_000)) < 20, "a busy CPU");
+    fn a_shard_polls_only_while_that_pays() {
+        assert_eq!(polled_waits(SHARD, 100_000, || {}), 10_000);
+        assert!(polled_waits(SHARD, 900_000, || {}) < 150, "a slow device");
+        assert!(polled_waits(SHARD, 100_000, || {}) > 7_500, "a fast one again");
+        assert!(polled_waits(SHARD, 100_000, || _ = pass(3_000_000)) < 20, "a busy CPU");
+    }
+
+    #[test]
+    fn a_caller_polls_for_responses_from_memory_but_not_from_the_disk() {
+        assert_eq!(polled_waits(CALLER, 10_000, || {}), 10_000);
+        assert!(polled_waits(CALLER, 100_000, || {}) < 250, "a fast device");
+        assert!(polled_waits(CALLER, 10_000, || {}) > 7_500, "memory again");
+        assert!(polled_waits(CALLER, 10_000, || _ = pass(3_000_000)) < 20, "a busy CPU");
     }
 
     #[test]
