@@ -8,8 +8,9 @@
 
 use corelog_io::{BLOCK, Buf, align_down, align_up};
 
-/// Short copies load the buffer this far ahead into the CPU's cache; the hardware only follows long ones.
-const PREFETCH_BYTES: usize = 1024;
+/// A buffer is rarely in the CPU's cache, and the hardware's prefetcher stops at each page. Bytes are
+/// therefore copied in pieces of this length, while the buffer is prefetched two pieces ahead.
+const PIECE_BYTES: usize = 1024;
 
 /// The undispatched end of the active segment. Positions are bytes in the segment's file.
 pub(crate) struct Tail<B> {
@@ -106,15 +107,15 @@ impl<B: Buf> Tail<B> {
         used
     }
 
-    /// Copies as much of `bytes` as fits and says how much that was.
+    /// Copies as much of `bytes` as fits, and returns that length.
     pub(crate) fn copy(&mut self, bytes: &[u8]) -> usize {
         let count = bytes.len().min(self.room());
         if let Some(window) = &mut self.window {
             let at = (self.end - window.start) as usize;
-            window.buf.as_mut()[at..at + count].copy_from_slice(&bytes[..count]);
-            if count <= PREFETCH_BYTES {
-                let ahead = window.buf.as_ref().as_ptr().wrapping_add(at + PREFETCH_BYTES);
-                corelog_io::prefetch_bytes(ahead, count);
+            let pieces = window.buf.as_mut()[at..at + count].chunks_mut(PIECE_BYTES);
+            for (to, from) in pieces.zip(bytes[..count].chunks(PIECE_BYTES)) {
+                corelog_io::prefetch_bytes(to.as_ptr().wrapping_add(2 * PIECE_BYTES), to.len());
+                to.copy_from_slice(from);
             }
             self.end += count as u64;
         }
