@@ -8,11 +8,11 @@
 //! # let temporary = tempfile::tempdir_in(parent)?;
 //! # let dir = temporary.path().join("data");
 //! use corelog::machine::Runtime;
-//! use corelog::{Ack, BatchBuilder, Engine, Message, Poll, TopicConfig};
+//! use corelog::{Ack, Engine, Message, Poll, TopicConfig};
 //! let engine = Engine::builder(dir).runtime(Runtime::best_available()).shards(1).open()?;
 //! let client = engine.client();
 //! let orders = client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?[0];
-//! client.append_blocking(orders, BatchBuilder::build([Message::new(b"hello")])?, Ack::Durable)?;
+//! client.append_messages(orders, [Message::new(b"hello")], Ack::Durable).wait()?;
 //! for record in client.poll_blocking(orders, Poll::first())? {
 //!     assert_eq!(record?.payload(), b"hello");
 //! }
@@ -56,7 +56,7 @@
 //! | step | where | what happens | errors |
 //! | --- | --- | --- | --- |
 //! | submit | the caller's thread or shard | the bytes are referenced, not copied | `Refused` |
-//! | validate | the same thread | one pass checks layout, counts, reserved bytes, user headers and checksums | `Refused`, with field and byte; nothing is stored |
+//! | validate | the same thread | one pass checks layout, counts, reserved bytes, user headers and checksums; [`Client::append_messages`] does not hash its messages again | `Refused`, with field and byte; nothing is stored |
 //! | route | the same thread | the partition determines the owning shard | |
 //! | enqueue | the shard's mailbox | the only cross-thread hand-off, by reference | `Busy` if it is full; a shard never blocks |
 //! | stamp | the owning shard | sets partition, offset and timestamp, and updates the batch checksum | `UnknownPartition`, `StorageFull`, `Poisoned`, `Closed` |

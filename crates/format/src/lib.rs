@@ -59,6 +59,7 @@ pub use user_headers::{USER_HEADERS_BYTES_MAX, UserHeaders, UserHeadersBuilder, 
 pub use batch::{
     Admitted, BATCH_BYTES_MAX, BATCH_HEADER_LEN, Batch, BatchBuilder, BatchHeader, BuildError,
     FRAME_HEADER_LEN, Frame, Frames, Message, Slice, UnverifiedBatch, admit, admit_with,
+    build_admitted,
 };
 pub use index::{INDEX_ENTRY_LEN, IndexEntry};
 pub use names::{

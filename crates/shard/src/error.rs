@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use corelog_format::FormatError;
+use corelog_format::{BuildError, FormatError};
 
 use crate::placement::PartitionId;
 
@@ -114,6 +114,9 @@ pub enum AppendError {
     /// Nothing was stored.
     #[error("{}", corelog_storage::AppendError::Replaced)]
     Replaced,
+    /// The messages do not form one batch, for example because there are none. Nothing was stored.
+    #[error("cannot encode the messages as one batch, nothing was stored: {0}")]
+    Build(#[source] BuildError),
 }
 
 impl From<corelog_storage::AppendError> for AppendError {

@@ -3,7 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use corelog_format::{Admitted, BATCH_HEADER_LEN, BatchHeader, FormatError, admit_with};
+use corelog_format::{
+    Admitted, BATCH_HEADER_LEN, BatchHeader, BuildError, FormatError, Message, admit_with,
+    build_admitted,
+};
 
 use crate::error::AppendError;
 
@@ -89,6 +92,23 @@ impl AdmittedBatch {
         let admitted = admit_with(&bytes, scratch.take())?;
         let scratch = Some(scratch.clone());
         Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, condition: None })
+    }
+
+    /// Encodes `messages` as one batch, hashing each only once. It uses `scratch` like
+    /// [`AdmittedBatch::admit_in`].
+    pub fn build_in<'a>(
+        messages: impl IntoIterator<Item = Message<'a>>,
+        scratch: &Scratch,
+    ) -> Result<Self, BuildError> {
+        let (bytes, admitted) = build_admitted(messages, || scratch.take())?;
+        let (scratch, bytes) =
+            (Admitted::needs_scratch(&bytes).then(|| scratch.clone()), bytes.into());
+        Ok(AdmittedBatch { admitted, bytes, scratch, is_stamped: false, condition: None })
+    }
+
+    /// The batch as it was admitted, without its stamp.
+    pub fn bytes(&self) -> &Bytes {
+        &self.bytes
     }
 
     /// Keeps the partition, offset and timestamp in the batch's header: it is stored verbatim, and

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corelog_format::Message;
 use corelog_shard::{
     AppendCall, AppendError, Call, ControlError, FlushCall, OffsetError, PartitionId, PollCall,
     PollError, Producer, Records, Scope, ShardThread, Unavailable, WatermarksCall,
@@ -82,6 +83,23 @@ impl Client {
         ack: Ack,
     ) -> Result<Appended, AppendError> {
         self.shard.append_blocking(partition, batch.into(), ack)
+    }
+
+    /// Encodes `messages` as one batch on the calling thread, and appends it like [`Client::append`].
+    /// This hashes each message once, whereas a batch from a `BatchBuilder` is hashed again to verify
+    /// it. The payloads are copied before the method returns. Await the result, or block with
+    /// [`wait`](Call::wait).
+    ///
+    /// # Errors
+    /// `Build` if there is no message, if one is invalid, or if they do not fit into one batch.
+    /// Nothing is stored then. The other errors are those of `append`.
+    pub fn append_messages<'a>(
+        &self,
+        partition: PartitionId,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+    ) -> AppendCall {
+        self.shard.append_messages(partition, messages, ack)
     }
 
     /// Like [`Client::append`], but stores the batch only if it gets the offset of `position`, in that

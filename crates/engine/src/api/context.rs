@@ -7,6 +7,7 @@ use std::os::fd::BorrowedFd;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_format::Message;
 use corelog_io::{Clock, Platform, Spawn};
 use corelog_shard::{
     AppendCall, AppendError, Call, FlushCall, Lend, OffsetError, PartitionId, PollCall,
@@ -94,6 +95,16 @@ impl ShardContext {
     /// As [`Client::append`](crate::Client::append).
     pub fn append(&self, partition: PartitionId, batch: impl Into<Bytes>, ack: Ack) -> AppendCall {
         self.inner.append(partition, batch.into(), ack)
+    }
+
+    /// As [`Client::append_messages`](crate::Client::append_messages).
+    pub fn append_messages<'a>(
+        &self,
+        partition: PartitionId,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+    ) -> AppendCall {
+        self.inner.append_messages(partition, messages, ack)
     }
 
     /// As [`Client::append_if`](crate::Client::append_if).

@@ -2,6 +2,7 @@
 //! directory, O_DIRECT, io_uring, no mocks.
 
 mod adopt;
+mod append_messages;
 mod backup;
 mod busy_shard;
 mod callers;

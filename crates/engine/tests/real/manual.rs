@@ -7,13 +7,13 @@ use crate::support::{child, child_dir, fresh_dir};
 
 #[rustfmt::skip]
 mod readme {
-    use corelog::{Ack, BatchBuilder, Engine, Message, Poll, TopicConfig, machine::Runtime};
+    use corelog::{Ack, Engine, Message, Poll, TopicConfig, machine::Runtime};
 
     fn main() -> corelog::Result<()> {
         let engine = Engine::builder("log").runtime(Runtime::best_available()).shards(1).open()?;
         let client = engine.client();
         let orders = client.catalog().ensure_topic("shop", "orders", TopicConfig::default()).wait()?[0];
-        client.append_blocking(orders, BatchBuilder::build([Message::new(b"hello")])?, Ack::Durable)?;
+        client.append_messages(orders, [Message::new(b"hello")], Ack::Durable).wait()?;
         for record in client.poll_blocking(orders, Poll::first())? {
             println!("{}", String::from_utf8_lossy(record?.payload()));
         }
@@ -46,6 +46,31 @@ mod once {
     pub(super) const MAIN: fn() -> corelog::Result<()> = main;
 }
 
+#[rustfmt::skip]
+mod pipelined {
+    use corelog::{Ack, Engine, Message, TopicConfig, machine::Runtime};
+
+    fn main() -> corelog::Result<()> {
+        let engine = Engine::builder("log").runtime(Runtime::best_available()).shards(1).open()?;
+        let client = engine.client();
+        let scans = client.catalog().ensure_topic("shop", "scans", TopicConfig::default()).wait()?[0];
+        let (mut producer, mut in_flight) = (client.producer(scans), None);
+        for input in vec![7; 4_000_000].chunks(1_000_000) {
+            let messages = input.chunks(1000).map(Message::new);
+            let call = producer.send_messages_blocking(messages, Ack::Written)?;
+            if let Some(previous) = in_flight.replace(call) {
+                previous.wait()?;
+            }
+        }
+        if let Some(last) = in_flight {
+            println!("the last batch has offset {}", last.wait()?.base_offset);
+        }
+        Ok(())
+    }
+
+    pub(super) const MAIN: fn() -> corelog::Result<()> = main;
+}
+
 #[test]
 fn every_rust_block_is_compiled() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -63,20 +88,20 @@ fn every_rust_block_is_compiled() {
             blocks += 1;
         }
     }
-    assert_eq!(blocks, 2);
+    assert_eq!(blocks, 3);
 }
 
 #[test]
 fn the_programs_run_twice() {
     if let Some(dir) = child_dir() {
         std::env::set_current_dir(dir).unwrap();
-        return readme::MAIN().and_then(|()| once::MAIN()).unwrap();
+        return [readme::MAIN, once::MAIN, pipelined::MAIN].iter().for_each(|main| main().unwrap());
     }
     let dir = fresh_dir("manual");
     fs::create_dir_all(&dir).unwrap();
     for expected in [
-        "hello\nrent has offset 0\nwater has offset 1\n",
-        "hello\nhello\nrent was stored before\nwater was stored before\n",
+        "hello\nrent has offset 0\nwater has offset 1\nthe last batch has offset 3000\n",
+        "hello\nhello\nrent was stored before\nwater was stored before\nthe last batch has offset 7000\n",
     ] {
         let output = child("manual::the_programs_run_twice", &[], &dir).output().unwrap();
         assert!(

@@ -8,7 +8,7 @@ use crate::{FormatError, FormatErrorKind, checksum};
 
 use super::header::COVERED_LEN;
 use super::walk::walk;
-use super::{BATCH_HEADER_LEN, BatchHeader, UnverifiedBatch};
+use super::{BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, Message, UnverifiedBatch};
 
 const SUM_LEN: usize = frame_header::CHECKSUM.size;
 
@@ -46,6 +46,32 @@ pub fn admit(bytes: &[u8]) -> Result<Admitted, FormatError> {
 /// # Errors
 /// As [`admit`]; the scratch is then dropped.
 pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatError> {
+    validate::<true>(bytes, scratch)
+}
+
+/// Encodes `messages` as one batch and admits it, hashing each message only once. `scratch` supplies
+/// the memory of [`admit_with`], if any is needed.
+///
+/// # Errors
+/// The errors of [`BatchBuilder::build`].
+pub fn build_admitted<'a>(
+    messages: impl IntoIterator<Item = Message<'a>>,
+    scratch: impl FnOnce() -> Vec<u8>,
+) -> Result<(Vec<u8>, Admitted), BuildError> {
+    let bytes = BatchBuilder::build(messages)?;
+    let scratch = if Admitted::needs_scratch(&bytes) { scratch() } else { Vec::new() };
+    // The frames' checksums were computed just now, and no other code has had access to the bytes.
+    match validate::<false>(&bytes, scratch) {
+        Ok(admitted) => Ok((bytes, admitted)),
+        Err(error) => unreachable!("the builder wrote this batch: {error}"),
+    }
+}
+
+/// Makes the checks of [`admit`]. Without `HASH_FRAMES`, the frames' checksums are taken as correct.
+fn validate<const HASH_FRAMES: bool>(
+    bytes: &[u8],
+    scratch: Vec<u8>,
+) -> Result<Admitted, FormatError> {
     let header = *UnverifiedBatch::new(bytes)?.header();
     let mut sums = scratch;
     sums.clear();
@@ -55,7 +81,9 @@ pub fn admit_with(bytes: &[u8], scratch: Vec<u8>) -> Result<Admitted, FormatErro
         sums.resize(COVERED_LEN, 0);
     }
     walk(bytes, header.message_count, |visit| {
-        visit.frame.check_checksum(visit.at)?;
+        if HASH_FRAMES {
+            visit.frame.check_checksum(visit.at)?;
+        }
         visit.frame.check_offset_delta(visit.at, u64::from(visit.index))?;
         visit.frame.check_user_headers(visit.at)?;
         match is_single {

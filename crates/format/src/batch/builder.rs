@@ -12,6 +12,9 @@ use super::{
     BATCH_BYTES_MAX, BATCH_HEADER_LEN, BatchHeader, BuildError, FRAME_HEADER_LEN, Frame, Message,
 };
 
+/// The most bytes that are allocated for frames on the strength of the first one.
+const ESTIMATE_MAX: usize = 4 << 20;
+
 /// Encodes messages into a batch, the unit of an append. It can be reused after
 /// [`BatchBuilder::finish`].
 ///
@@ -56,9 +59,16 @@ impl BatchBuilder {
     pub fn build<'a>(
         messages: impl IntoIterator<Item = Message<'a>>,
     ) -> Result<Vec<u8>, BuildError> {
-        let (mut builder, mut batch) = (BatchBuilder::new(), Vec::new());
-        messages.into_iter().try_for_each(|message| builder.push(message))?;
-        builder.finish_into(&mut batch)?;
+        let mut messages = messages.into_iter();
+        let first = messages.next().ok_or(BuildError::Empty)?;
+        // Messages tend to be alike, so one allocation usually replaces a series of doublings.
+        let frames = first.known_len().saturating_mul(messages.size_hint().0.saturating_add(1));
+        let mut builder = BatchBuilder::with_capacity(BATCH_HEADER_LEN + frames.min(ESTIMATE_MAX));
+        builder.push(first)?;
+        messages.try_for_each(|message| builder.push(message))?;
+        let mut batch = builder.finish()?;
+        // The engine's limits count a batch's length, so a wrong estimate must not stay allocated.
+        batch.shrink_to(2 * batch.len());
         Ok(batch)
     }
 
@@ -93,7 +103,7 @@ impl BatchBuilder {
 
     /// Writes a frame whose checksum and time delta are still to come.
     fn put_frame(&mut self, message: &Message<'_>) -> Result<(), BuildError> {
-        let frame_len = FRAME_HEADER_LEN + message.payload.len() + message.block_len();
+        let frame_len = message.known_len();
         if self.message_count == 0 {
             // This batch is likely to be as long, so one allocation replaces a series of doublings.
             let expected = std::mem::take(&mut self.previous_len);

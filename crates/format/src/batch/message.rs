@@ -66,6 +66,11 @@ impl<'a> Message<'a> {
         }
     }
 
+    /// The length of its frame without typed headers, whose length is known only once they are encoded.
+    pub(super) fn known_len(&self) -> usize {
+        super::FRAME_HEADER_LEN + self.payload.len() + self.block_len()
+    }
+
     /// Appends the encoded user headers, at most `bytes_max` bytes of them. On an error `out` may
     /// have grown.
     pub(super) fn put_headers(

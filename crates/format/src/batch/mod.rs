@@ -18,7 +18,7 @@ mod unverified;
 mod verified;
 mod walk;
 
-pub use admit::{Admitted, admit, admit_with};
+pub use admit::{Admitted, admit, admit_with, build_admitted};
 pub use build_error::BuildError;
 pub use builder::BatchBuilder;
 pub use frame::{FRAME_HEADER_LEN, Frame};

@@ -150,3 +150,13 @@ fn a_used_builder_builds_like_a_new_one() {
         assert_eq!(out, expected, "seed {seed}");
     }
 }
+
+#[test]
+fn build_estimates_its_allocation_and_does_not_keep_an_excess() {
+    let payload = [1; 5000];
+    let alike = BatchBuilder::build(payload.chunks(100).map(Message::new)).unwrap();
+    assert_eq!(alike.capacity(), alike.len());
+    let rest = payload.chunks(1).map(Message::new);
+    let uneven = BatchBuilder::build([Message::new(&payload)].into_iter().chain(rest)).unwrap();
+    assert!(uneven.capacity() <= 2 * uneven.len(), "{}", uneven.capacity());
+}

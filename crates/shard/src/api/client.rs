@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corelog_format::Message;
 use corelog_storage::{
     Ack, AdmittedBatch, Appended, ConsumerKey, PollQuery, Position, Scratch, Trimmed, Watermarks,
 };
@@ -59,11 +60,15 @@ pub(crate) enum Outgoing {
 
 impl Outgoing {
     pub(super) fn len(&self) -> usize {
+        self.bytes().len()
+    }
+
+    fn bytes(&self) -> &Bytes {
         match self {
             Outgoing::Raw(bytes) | Outgoing::Stamped(bytes) | Outgoing::Conditional(bytes, _) => {
-                bytes.len()
+                bytes
             }
-            Outgoing::Admitted(batch) => batch.len(),
+            Outgoing::Admitted(batch) => batch.bytes(),
         }
     }
 
@@ -114,10 +119,35 @@ impl Client {
     /// Answered when `ack` is reached. Unsound bytes are `Refused` with the field and its position,
     /// without asking a shard.
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
-        let batch = (bytes.len() <= KEPT_BYTES_MAX).then(|| bytes.clone());
-        let mut call = self.append_by(&ByMailbox, partition, Outgoing::Raw(bytes), ack).0;
-        call.batch = batch;
+        self.append_by_mailbox(partition, Outgoing::Raw(bytes), ack)
+    }
+
+    /// As [`Client::append`], but encodes `messages` as the batch, which then needs no verification.
+    pub fn append_messages<'a>(
+        &self,
+        partition: PartitionId,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+    ) -> AppendCall {
+        let append = |batch| self.append_by_mailbox(partition, batch, ack);
+        self.build(partition, messages).map_or_else(Call::refused, append)
+    }
+
+    fn append_by_mailbox(&self, partition: PartitionId, batch: Outgoing, ack: Ack) -> AppendCall {
+        let kept = (batch.len() <= KEPT_BYTES_MAX).then(|| batch.bytes().clone());
+        let mut call = self.append_by(&ByMailbox, partition, batch, ack).0;
+        call.batch = kept;
         call
+    }
+
+    /// Encodes `messages` as an admitted batch for `partition`.
+    pub(super) fn build<'a>(
+        &self,
+        partition: PartitionId,
+        messages: impl IntoIterator<Item = Message<'a>>,
+    ) -> Result<Outgoing, AppendError> {
+        let built = AdmittedBatch::build_in(messages, &self.shards.owner_of(partition).scratch);
+        built.map(Outgoing::Admitted).map_err(AppendError::Build)
     }
 
     /// As [`Client::append`], but stores the batch only at `position`.

@@ -4,6 +4,7 @@ use std::future::Future;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use corelog_format::Message;
 use corelog_io::{Platform, Spawn};
 use corelog_storage::{Ack, ConsumerKey, PollQuery, Position};
 
@@ -108,6 +109,17 @@ impl<P: Platform, L: Lend<BytesOf<P>>> ShardContext<P, L> {
     /// As [`Client::append`].
     pub fn append(&self, partition: PartitionId, bytes: Bytes, ack: Ack) -> AppendCall {
         self.client.append_by(self, partition, Outgoing::Raw(bytes), ack).0
+    }
+
+    /// As [`Client::append_messages`].
+    pub fn append_messages<'a>(
+        &self,
+        partition: PartitionId,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+    ) -> AppendCall {
+        let append = |batch| self.client.append_by(self, partition, batch, ack).0;
+        self.client.build(partition, messages).map_or_else(Call::refused, append)
     }
 
     /// As [`Client::append_if`].

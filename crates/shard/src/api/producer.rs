@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use bytes::Bytes;
+use corelog_format::Message;
 use corelog_storage::Ack;
 
 use crate::api::client::{AppendCall, Client, Outgoing, may_block};
@@ -56,10 +57,7 @@ impl Producer {
         batch: impl Into<Bytes>,
         ack: Ack,
     ) -> Result<AppendCall, AppendError> {
-        if self.kept.is_some() {
-            return Err(AppendError::OutOfTurn);
-        }
-        self.client.send_by(&ByMailbox, self.partition, batch.into(), ack).await
+        self.queue(Outgoing::Raw(batch.into()), ack).await
     }
 
     /// The blocking form of [`Producer::send`]: `producer.send_blocking(batch, ack)?.wait()?`.
@@ -73,6 +71,40 @@ impl Producer {
     ) -> Result<AppendCall, AppendError> {
         may_block()?;
         block_on(pin!(self.send(batch, ack)))
+    }
+
+    /// Like [`Producer::send`], but encodes `messages` as the batch, and hashes them only once.
+    ///
+    /// # Errors
+    /// `Build` if the messages do not form one batch, or `Closed`; nothing was stored then.
+    pub fn send_messages<'a>(
+        &mut self,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+    ) -> impl Future<Output = Result<AppendCall, AppendError>> + Send {
+        // Outside the future, which is then `Send` whatever the iterator is.
+        let batch = self.client.build(self.partition, messages);
+        async move { self.queue(batch?, ack).await }
+    }
+
+    /// The blocking form of [`Producer::send_messages`].
+    ///
+    /// # Errors
+    /// The errors of `send_messages`, or `OnShard` if called on a shard's thread.
+    pub fn send_messages_blocking<'a>(
+        &mut self,
+        messages: impl IntoIterator<Item = Message<'a>>,
+        ack: Ack,
+    ) -> Result<AppendCall, AppendError> {
+        may_block()?;
+        block_on(pin!(self.send_messages(messages, ack)))
+    }
+
+    async fn queue(&mut self, batch: Outgoing, ack: Ack) -> Result<AppendCall, AppendError> {
+        if self.kept.is_some() {
+            return Err(AppendError::OutOfTurn);
+        }
+        self.client.send_by(&ByMailbox, self.partition, batch, ack).await
     }
 
     /// Appends without waiting. After `Busy` it keeps the batch, and refuses others with `OutOfTurn`

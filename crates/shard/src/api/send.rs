@@ -45,10 +45,10 @@ impl Client {
         &self,
         route: &impl Route,
         partition: PartitionId,
-        bytes: Bytes,
+        batch: Outgoing,
         ack: Ack,
     ) -> Sent {
-        match self.try_send(route, partition, Outgoing::Raw(bytes), ack) {
+        match self.try_send(route, partition, batch, ack) {
             Break(sent) => sent,
             Continue(batch) => self.wait_and_send(route, partition, batch, ack).await,
         }

@@ -1,0 +1,74 @@
+//! Appends of messages that the engine encodes itself.
+
+use corelog::error::{AppendError, BuildError};
+use corelog::{Ack, BatchBuilder, HeaderValue, Message};
+use futures_lite::future::block_on;
+
+use crate::support::{
+    P, Sent, assert_same, fresh_dir, poll_all, reopened, small_segments, with_topic,
+};
+
+fn messages(count: usize) -> impl Iterator<Item = Message<'static>> {
+    (0..count).map(|index| {
+        let message = Message::new(&[5; 700][..index * 7]).id(index as u128);
+        message.origin_timestamp(900 - index as u64).headers(&[("key", HeaderValue::Bool(true))])
+    })
+}
+
+#[test]
+fn every_entry_point_stores_what_the_builder_encodes() {
+    let dir = fresh_dir("append_messages");
+    let (engine, client) = with_topic(&dir, 2, small_segments());
+    let (mut sent, mut producer) = (Vec::new(), client.producer(P));
+    for count in [1, 2, 100] {
+        let on_shard = |index| {
+            block_on(engine.run_on_shard(index, move |shard| {
+                shard.append_messages(P, messages(count), Ack::Durable)
+            }))
+        };
+        for result in [
+            client.append_messages(P, messages(count), Ack::Durable).wait(),
+            producer.send_messages_blocking(messages(count), Ack::Durable).unwrap().wait(),
+            on_shard(0).unwrap(),
+            on_shard(1).unwrap(),
+        ] {
+            let bytes = BatchBuilder::build(messages(count)).unwrap().into();
+            sent.push(Sent { bytes, appended: result.unwrap() });
+        }
+    }
+    engine.close_blocking().unwrap();
+    let (_engine, client) = reopened(&dir, 1);
+    assert_same(P, &sent, &poll_all(&client, P, 0, 1 << 20));
+}
+
+#[test]
+fn messages_that_do_not_form_one_batch_store_nothing() {
+    let (_engine, client) = with_topic(&fresh_dir("append_no_batch"), 1, small_segments());
+    let refusal = |messages: &[Message<'_>]| {
+        let sent = client.producer(P).send_messages_blocking(messages.to_vec(), Ack::Written);
+        match (client.append_messages(P, messages.to_vec(), Ack::Written).wait(), sent) {
+            (Err(AppendError::Build(one)), Err(AppendError::Build(other))) if one == other => one,
+            other => panic!("{other:?}"),
+        }
+    };
+    let valid = Message::new(b"valid");
+    let (late, malformed) = (valid.origin_timestamp(1 << 32), valid.user_headers_block(&[1]));
+    assert_eq!(refusal(&[]), BuildError::Empty);
+    assert!(matches!(refusal(&[valid, late]), BuildError::SpanTooLong { .. }));
+    assert!(matches!(refusal(&[valid, malformed]), BuildError::UserHeaders(_)));
+    let endless = std::iter::repeat(Message::new(&[0; 4096]));
+    let result = client.append_messages(P, endless, Ack::Written).wait();
+    assert!(matches!(result, Err(AppendError::Build(BuildError::BatchFull { .. }))));
+    assert_eq!(client.append_messages(P, [valid], Ack::Written).wait().unwrap().base_offset, 0);
+}
+
+#[test]
+fn a_task_that_sends_borrowed_messages_can_move_to_another_thread() {
+    let (_engine, client) = with_topic(&fresh_dir("append_in_task"), 1, small_segments());
+    let (mut producer, lines) = (client.producer(P), ["one", "two"].map(String::from));
+    let task = async move {
+        let messages = lines.iter().map(|line| Message::new(line.as_bytes()));
+        producer.send_messages(messages, Ack::Written).await?.await
+    };
+    assert_eq!(std::thread::spawn(|| block_on(task)).join().unwrap().unwrap().message_count, 2);
+}
