@@ -1,13 +1,12 @@
-//! A connection moves to the shard that owns the partition which it keeps asking for.
+//! Migrates a connection to the shard that owns the partition which it keeps using.
 //!
-//! The kernel deals connections out blindly. For a small request the way to another shard and back,
-//! with a wake each way, costs up to a third of all. So a connection that has made [`RUN`] small
-//! requests in a row for one partition of another shard is handed over, between two frames, with its
-//! login and with what was received behind the last frame. Its client notices nothing.
+//! The kernel assigns connections to shards at random. A request for another shard's partition costs two
+//! wake-ups, and its bytes move between the CPUs' caches. After [`RUN`] consecutive requests for one such
+//! partition, the connection therefore migrates between two frames, with its login and its unread input.
+//! The client notices nothing.
 //!
-//! Receiving and admission are work that all shards should share. So long frames move nobody, and a
-//! partition draws [`FOLLOWERS_MAX`] connections at most: one that all clients use stays served by
-//! all shards.
+//! The socket I/O of a busy partition must still be spread over all shards. Each partition therefore has
+//! [`SLOTS`] slots for migrated connections, and a connection with longer requests takes more of them.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,11 +23,11 @@ use crate::sync::lock;
 /// Requests in a row that move a connection. Enough that a move, a few system calls, pays.
 const RUN: u32 = 64;
 
-/// Bytes of a request and its reply up to which they count as small.
-const SMALL: usize = 64 << 10;
+/// A connection takes one slot for every so many bytes of its longest request and reply.
+const SLOT_BYTES: usize = 64 << 10;
 
-/// Connections that may have moved for one partition.
-const FOLLOWERS_MAX: u32 = 4;
+/// The slots of one partition.
+const SLOTS: usize = 4;
 
 /// Which partition a connection keeps asking for.
 #[derive(Default)]
@@ -37,6 +36,8 @@ pub(crate) struct Habit {
     asked: Option<PartitionId>,
     /// Of the last ones, and how many they were.
     run: Option<(PartitionId, u32)>,
+    /// The slots that the longest request of that run needs.
+    slots: usize,
     /// What it has moved for, until it makes a run for another one.
     follows: Option<Follower>,
 }
@@ -47,54 +48,57 @@ impl Habit {
         self.asked = Some(partition);
     }
 
-    /// A request is answered, with `bytes` both ways. The partition, where that ends a whole run.
-    /// Requests for none, as heartbeats are, neither count nor interrupt.
+    /// Records a request and its reply of `bytes` in all, and returns the partition if that completes a
+    /// run. Requests without a partition, such as heartbeats, neither count nor interrupt a run.
     pub(crate) fn answered(&mut self, bytes: usize) -> Option<PartitionId> {
         let asked = self.asked.take()?;
         let before = self.run.take().filter(|(partition, _)| *partition == asked);
-        if bytes > SMALL {
+        let slots = bytes.div_ceil(SLOT_BYTES);
+        if slots > SLOTS {
             return None;
         }
         let count = before.map_or(0, |(_, count)| count) + 1;
+        self.slots = if count == 1 { slots } else { slots.max(self.slots) };
         self.run = Some((asked, count % RUN));
         self.follows.take_if(|follower| count == RUN && follower.partition != asked);
         (count == RUN).then_some(asked)
     }
 
-    /// Takes a place among the followers of `partition`, for the one it had. False where none is free.
+    /// Takes slots of `partition` for the completed run. Returns false if too few are free.
     pub(crate) fn follow(&mut self, partition: PartitionId, all: &Arc<Followers>) -> bool {
-        let Some(follower) = all.join(partition) else { return false };
+        let Some(follower) = all.join(partition, self.slots) else { return false };
         self.follows = Some(follower);
         true
     }
 }
 
-/// How many connections have moved for each partition: no more entries than connections.
+/// The slots in use per partition. There are no more entries than connections.
 #[derive(Default)]
-pub(crate) struct Followers(Mutex<HashMap<PartitionId, u32>>);
+pub(crate) struct Followers(Mutex<HashMap<PartitionId, usize>>);
 
-/// A place among them, until it is dropped.
+/// The slots of one connection, until this is dropped.
 struct Follower {
     all: Arc<Followers>,
     partition: PartitionId,
+    slots: usize,
 }
 
 impl Followers {
-    fn join(self: &Arc<Self>, partition: PartitionId) -> Option<Follower> {
-        let mut counts = lock(&self.0);
-        let count = counts.entry(partition).or_default();
-        (*count < FOLLOWERS_MAX).then(|| {
-            *count += 1;
-            Follower { all: Arc::clone(self), partition }
+    fn join(self: &Arc<Self>, partition: PartitionId, slots: usize) -> Option<Follower> {
+        let mut all = lock(&self.0);
+        let used = all.entry(partition).or_default();
+        (*used + slots <= SLOTS).then(|| {
+            *used += slots;
+            Follower { all: Arc::clone(self), partition, slots }
         })
     }
 }
 
 impl Drop for Follower {
     fn drop(&mut self) {
-        let mut counts = lock(&self.all.0);
-        if let Some(count @ 2..) = counts.remove(&self.partition) {
-            counts.insert(self.partition, count - 1);
+        let mut all = lock(&self.all.0);
+        if let Some(used) = all.remove(&self.partition).filter(|used| *used > self.slots) {
+            all.insert(self.partition, used - self.slots);
         }
     }
 }
@@ -146,6 +150,7 @@ mod tests {
 
     const ONE: PartitionId = PartitionId::new(0, 0, 1);
     const OTHER: PartitionId = PartitionId::new(0, 0, 2);
+    const SMALL: usize = SLOTS * SLOT_BYTES;
 
     /// Whole runs in `count` requests, each with a heartbeat behind it.
     fn runs(habit: &mut Habit, partition: PartitionId, count: u32, bytes: usize) -> usize {
@@ -166,14 +171,30 @@ mod tests {
         assert_eq!(runs(&mut habit, OTHER, 1, SMALL), 1);
     }
 
+    fn after_run(bytes: usize) -> Habit {
+        let mut habit = Habit::default();
+        assert_eq!(runs(&mut habit, ONE, 1, bytes) + runs(&mut habit, ONE, RUN - 1, 512), 1);
+        habit
+    }
+
+    #[test]
+    fn fewer_connections_migrate_the_longer_their_requests_are() {
+        let all = Arc::default();
+        for (bytes, expected) in [(SLOT_BYTES, 4), (105_000, 2), (SMALL, 1)] {
+            let mut habits: Vec<Habit> = (0..9).map(|_| after_run(bytes)).collect();
+            habits.retain_mut(|habit| habit.follow(ONE, &all));
+            assert_eq!(habits.len(), expected, "{bytes}");
+        }
+    }
+
     #[test]
     fn a_place_is_free_when_its_connection_has_moved_on_or_ended() {
         let all = Arc::default();
-        let mut habits: Vec<Habit> = (0..FOLLOWERS_MAX).map(|_| Habit::default()).collect();
+        let mut habits: Vec<Habit> = (0..SLOTS).map(|_| after_run(512)).collect();
         assert!(habits.iter_mut().all(|habit| habit.follow(ONE, &all)));
-        assert!(!Habit::default().follow(ONE, &all));
+        assert!(!after_run(512).follow(ONE, &all));
         assert!(habits[0].follow(OTHER, &all));
-        assert!(Habit::default().follow(ONE, &all));
+        assert!(after_run(512).follow(ONE, &all));
         runs(&mut habits[0], ONE, RUN, SMALL);
         assert!(!lock(&all.0).contains_key(&OTHER));
         drop(habits);

@@ -63,6 +63,17 @@ fn a_consumer_moves_too_and_a_stop_finds_it_there() {
 }
 
 #[test]
+fn a_consumer_of_100_messages_of_1_kb_moves() {
+    let (broker, mut client) = started(usize::MAX);
+    assert_eq!(send(&mut client, &to(1), &[&*"x".repeat(1000); 100]).status(), 0);
+    keep_sending(&mut client, 0);
+    let before = broker.http().metric(MOVES);
+    let body = poll_body(&ME, Some(1), From::First, 100, false);
+    (0..RUN).for_each(|_| assert_eq!(polled(&client.question(100, &body)).messages.len(), 100));
+    broker.http().await_value(MOVES, before + 1.0);
+}
+
+#[test]
 fn one_that_moves_while_the_broker_stops_gets_its_answer_and_is_ended_in_order() {
     let (mut broker, mut client) = started(usize::MAX);
     keep_sending(&mut client, 0);
