@@ -62,6 +62,11 @@ impl Budget {
         self.max
     }
 
+    /// The bytes that are not in use.
+    pub(crate) fn available(&self) -> usize {
+        self.max.saturating_sub(self.used.get())
+    }
+
     /// Takes `bytes`, where there are as many or none is in use; waits for them otherwise, behind
     /// those that wait already. Cancel-safe.
     pub(crate) async fn take(self: &Rc<Self>, bytes: usize) -> Room {

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `budget` | bytes that are handed out to frames and replies of a shard; who gets none waits |
 //! | `frames` | those of frames: small ones do not wait for large ones |
+//! | `buffers` | reuses the buffers of request bodies within a budget |
 //! | `plan` | divides the memory at startup |
 //! | `oversized` | shared memory for batches that exceed a shard's budgets |
 //! | `trimmer` | returns freed memory to the kernel near the limit |
@@ -13,6 +14,7 @@
 //! | `signal` | a word that one task waits for |
 
 mod budget;
+mod buffers;
 mod frames;
 mod life;
 mod lives;

@@ -136,17 +136,14 @@ pub(crate) async fn run(
             if let Ok(request) = &mut request {
                 request.checksum = 0;
             }
-        } else if body_len > 0 {
-            if body_len > OWN_BODY {
-                life.serving();
-                room = here.frames.take(body_len).await;
-                if here.frames.is_oversized(body_len) {
-                    reserved =
-                        Some(here.shared.oversized.for_frame(body_len, &counters.frames).await);
-                }
-                life.receiving();
+        } else if body_len > OWN_BODY {
+            life.serving();
+            let memory = room.insert(here.frames.take(body_len).await);
+            if here.frames.is_oversized(body_len) {
+                reserved = Some(here.shared.oversized.for_frame(body_len, &counters.frames).await);
             }
-            body = socket.body(body_len).await?;
+            life.receiving();
+            body = memory.fill(async |buffer| socket.receive_exact(buffer).await).await?;
             // A poll must not hold the memory that it may wait for. The rest of such a body is padding.
             if reserved.is_some()
                 && let Ok(request) = &mut request
@@ -155,6 +152,8 @@ pub(crate) async fn run(
                 (body, request.checksum) = (Bytes::copy_from_slice(&body[..OWN_BODY]), 0);
                 reserved = None;
             }
+        } else if body_len > 0 {
+            body = socket.body(body_len).await?;
         }
         life.serving();
         counters.received_bytes.add(len as u64);

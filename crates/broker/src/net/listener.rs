@@ -76,7 +76,7 @@ impl Listener {
     }
 }
 
-/// Ends connections that take too long for something, until the engine closes.
+/// Closes connections that have timed out and frees idle buffers, until the engine closes.
 pub(crate) fn look_after_connections(here: &Rc<Here>) {
     let serving = Rc::clone(here);
     here.shard.spawn(async move {
@@ -86,6 +86,7 @@ pub(crate) fn look_after_connections(here: &Rc<Here>) {
             shard.sleep(interval).await;
             let both = shared.oversized.is_short();
             lives.look(&shared.may, both || frames.is_short(), both || replies.is_short());
+            frames.free_idle();
         }
     });
 }

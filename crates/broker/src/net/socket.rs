@@ -166,53 +166,51 @@ impl Socket {
         Ok(Some(self.received.split_to(HEADER_LEN).freeze()))
     }
 
-    /// Receives the `len` bytes behind a header.
+    /// Receives a short body of `len` bytes, without a copy if it arrived with its header.
     ///
     /// # Errors
-    /// Those of the socket; `UnexpectedEof` where it ended before. What was received is lost then, as
-    /// when this is dropped: the connection has no next frame.
+    /// Those of [`Socket::receive_exact`].
     pub(crate) async fn body(&mut self, len: usize) -> io::Result<Bytes> {
         if self.received.len() >= len {
             return Ok(self.received.split_to(len).freeze());
         }
-        let mut body = Vec::with_capacity(len);
-        body.extend_from_slice(&self.received);
-        self.received.clear();
-        let mut yielded_at = body.len();
-        while body.len() < len {
-            // A client as fast as this shard must not keep it for itself.
-            if body.len() - yielded_at >= MUCH {
-                yielded_at = body.len();
-                yield_now().await;
-            }
-            if self.receive_into(&mut body).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
-            }
-        }
-        // The allocator may have given more room than it was asked for.
-        self.received.extend_from_slice(&body[len..]);
-        body.truncate(len);
+        let mut body = vec![0; len];
+        self.receive_exact(&mut body).await?;
         Ok(body.into())
     }
 
-    /// Receives `len` bytes and keeps none of them.
+    /// Overwrites all of `into` with the next bytes.
     ///
     /// # Errors
-    /// As those of [`Socket::body`].
-    pub(crate) async fn skip(&mut self, len: usize) -> io::Result<()> {
-        let early = len.min(self.received.len());
-        self.received.advance(early);
-        let mut left = len - early;
-        let mut memory = Vec::with_capacity(SKIP_MEMORY.min(left));
-        while left > 0 {
-            memory.clear();
-            if self.receive_into(&mut memory).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+    /// Those of the socket, or `UnexpectedEof`. After an error, or if the future is dropped, the
+    /// received bytes are lost and the connection must be closed.
+    pub(crate) async fn receive_exact(&mut self, into: &mut [u8]) -> io::Result<()> {
+        let mut filled = into.len().min(self.received.len());
+        self.received.copy_to_slice(&mut into[..filled]);
+        let mut yielded_at = filled;
+        while filled < into.len() {
+            // A fast client must not monopolise the shard.
+            if filled - yielded_at >= MUCH {
+                yielded_at = filled;
+                yield_now().await;
             }
+            match self.receive_slice(&mut into[filled..]).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                got => filled += got,
+            }
+        }
+        Ok(())
+    }
+
+    /// Receives and discards `len` bytes.
+    ///
+    /// # Errors
+    /// Those of [`Socket::receive_exact`].
+    pub(crate) async fn skip(&mut self, len: usize) -> io::Result<()> {
+        let mut memory = vec![0; SKIP_MEMORY.min(len)];
+        for skipped in (0..len).step_by(SKIP_MEMORY) {
+            self.receive_exact(&mut memory[..SKIP_MEMORY.min(len - skipped)]).await?;
             yield_now().await;
-            let got = memory.len().min(left);
-            self.received.extend_from_slice(&memory[got..]);
-            left -= got;
         }
         Ok(())
     }
@@ -223,11 +221,11 @@ impl Socket {
         decrypt(&self.tcp, tls, &mut self.received, None).await
     }
 
-    /// Receives what there is into the room that `into` has; 0 at the end.
-    async fn receive_into(&mut self, into: &mut Vec<u8>) -> io::Result<usize> {
-        let Some(tls) = &mut self.tls else { return self.tcp.receive_into(into).await };
-        let room = into.capacity() - into.len();
-        decrypt(&self.tcp, tls, into, Some(room)).await
+    /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
+    async fn receive_slice(&mut self, mut into: &mut [u8]) -> io::Result<usize> {
+        let Some(tls) = &mut self.tls else { return self.tcp.receive_slice(into).await };
+        let room = into.len();
+        decrypt(&self.tcp, tls, &mut into, Some(room)).await
     }
 
     /// Sends all of `views`, which are dropped one by one as they are gone.

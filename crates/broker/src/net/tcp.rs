@@ -85,20 +85,35 @@ impl Tcp {
         self.watched.readable().await;
     }
 
-    /// Receives what there is into the room that `into` has; 0 at the end.
+    /// Receives into the spare capacity of `into`, and returns the count, or 0 at the end of the stream.
     pub(super) async fn receive_into(&self, into: &mut Vec<u8>) -> io::Result<usize> {
+        let room = into.capacity() - into.len();
+        let receive = || Ok(recv(&self.socket, spare_capacity(into), RecvFlags::DONTWAIT)?.0);
+        self.receive_more(room, receive).await
+    }
+
+    /// Receives into the start of `into`, and returns the count, or 0 at the end of the stream.
+    pub(super) async fn receive_slice(&self, into: &mut [u8]) -> io::Result<usize> {
+        let room = into.len();
+        self.receive_more(room, || Ok(recv(&self.socket, &mut *into, RecvFlags::DONTWAIT)?.0)).await
+    }
+
+    /// Repeats `receive`, which has `room` bytes for the rest of a message, until it succeeds.
+    async fn receive_more(
+        &self,
+        room: usize,
+        mut receive: impl FnMut() -> Result<usize, Errno>,
+    ) -> io::Result<usize> {
         let mut has_waited = false;
         loop {
             if !has_waited && !self.watched.is_readable() {
-                // A client that gathers its small writes sends the rest when this one is answered
-                // for, which the kernel else puts off for 40 ms.
+                // With Nagle's algorithm, the client sends the rest only after an acknowledgement,
+                // which the kernel would delay by 40 ms.
                 sockopt::set_tcp_quickack(&self.socket, true)?;
                 has_waited = true;
             }
             self.watched.readable().await;
-            let room = into.capacity() - into.len();
-            let got = recv(&self.socket, spare_capacity(into), RecvFlags::DONTWAIT);
-            if let Some(got) = self.received_some(got.map(|(got, _)| got), room)? {
+            if let Some(got) = self.received_some(receive(), room)? {
                 return Ok(got);
             }
         }

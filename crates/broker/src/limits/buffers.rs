@@ -1,0 +1,179 @@
+//! Buffers for request bodies. They are reused, because the allocator returns large blocks to the
+//! kernel, and receiving into new memory then costs a page fault per page.
+//!
+//! Buffers in use are charged to a [`Budget`]. Spare ones take only what is left of it, and are freed
+//! when a request needs that memory, so they never make a request wait.
+
+use std::cell::RefCell;
+use std::collections::VecDeque;
+use std::rc::Rc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::{Budget, Room};
+
+/// The number of buffer sizes per power of two. A buffer exceeds its body by less than an eighth.
+const SIZES_PER_DOUBLING: usize = 8;
+
+/// The most spare buffers, which bounds the search among them.
+const SPARES_MAX: usize = 64;
+
+/// A budget and its spare buffers.
+pub(super) struct Buffers {
+    pub(super) budget: Rc<Budget>,
+    /// The most recently used one is last.
+    spares: RefCell<VecDeque<Spare>>,
+}
+
+struct Spare {
+    buffer: BytesMut,
+    /// True if it has not been used since the last call of [`Buffers::free_idle`].
+    is_idle: bool,
+}
+
+/// The memory that is reserved for one body, until this is dropped.
+pub(crate) struct BodyMemory<'a> {
+    buffers: &'a Buffers,
+    _room: Room,
+    len: usize,
+    /// The whole buffer, once it is filled, if it may be reused.
+    reusable: Option<Bytes>,
+}
+
+impl Buffers {
+    pub(super) fn new(budget: Rc<Budget>) -> Buffers {
+        Buffers { budget, spares: RefCell::default() }
+    }
+
+    /// Waits until the budget has memory for a body of `len` bytes. Cancel-safe.
+    pub(super) async fn reserve(&self, len: usize) -> BodyMemory<'_> {
+        let _room = self.budget.take(self.size_for(len)).await;
+        BodyMemory { buffers: self, _room, len, reusable: None }
+    }
+
+    /// Frees the buffers that have not been used since the previous call.
+    pub(super) fn free_idle(&self) {
+        self.spares.borrow_mut().retain_mut(|spare| !std::mem::replace(&mut spare.is_idle, true));
+    }
+
+    /// The size of the buffer for `len` bytes. It is never rounded up beyond the budget.
+    fn size_for(&self, len: usize) -> usize {
+        let step = len.next_power_of_two().div_ceil(2 * SIZES_PER_DOUBLING);
+        len.next_multiple_of(step).min(self.budget.max()).max(len)
+    }
+
+    /// Returns a buffer of `size` bytes, which are already charged to the budget.
+    fn take(&self, size: usize) -> BytesMut {
+        let mut spares = self.spares.borrow_mut();
+        // The most recent one is the most likely to be in the CPU's cache.
+        let found = spares.iter().rposition(|spare| spare.buffer.len() == size);
+        if let Some(spare) = found.and_then(|index| spares.remove(index)) {
+            return spare.buffer;
+        }
+        let mut spare_bytes: usize = spares.iter().map(|spare| spare.buffer.len()).sum();
+        while spare_bytes > self.budget.available()
+            && let Some(oldest) = spares.pop_front()
+        {
+            spare_bytes -= oldest.buffer.len();
+        }
+        BytesMut::zeroed(size)
+    }
+
+    fn give_back(&self, buffer: BytesMut) {
+        let mut spares = self.spares.borrow_mut();
+        if spares.len() == SPARES_MAX {
+            spares.pop_front();
+        }
+        spares.push_back(Spare { buffer, is_idle: false });
+    }
+}
+
+impl BodyMemory<'_> {
+    /// Returns the body that `receive` writes. It must overwrite its whole slice or fail, because the
+    /// slice may still hold another client's request.
+    pub(crate) async fn fill<E>(
+        &mut self,
+        receive: impl AsyncFnOnce(&mut [u8]) -> Result<(), E>,
+    ) -> Result<Bytes, E> {
+        let mut buffer = self.buffers.take(self.buffers.size_for(self.len));
+        receive(&mut buffer[..self.len]).await?;
+        let whole = buffer.freeze();
+        let body = whole.slice(..self.len);
+        self.reusable = (whole.len() <= self.buffers.budget.max()).then_some(whole);
+        Ok(body)
+    }
+}
+
+impl Drop for BodyMemory<'_> {
+    fn drop(&mut self) {
+        // A body that is still referenced, for example by a queued append, is freed by its last owner.
+        if let Some(Ok(buffer)) = self.reusable.take().map(Bytes::try_into_mut) {
+            self.buffers.give_back(buffer);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_lite::future::{block_on, poll_once};
+
+    use super::*;
+
+    const MAX: usize = 100_000;
+
+    fn buffers() -> Buffers {
+        Buffers::new(Budget::new(MAX, Arc::default()))
+    }
+
+    /// Receives `len` times `byte` without waiting. Also returns the byte that the buffer held before.
+    fn receive(buffers: &Buffers, len: usize, byte: u8) -> (u8, Bytes, BodyMemory<'_>) {
+        let (mut memory, mut before) = (block_on(poll_once(buffers.reserve(len))).unwrap(), 0);
+        let body = block_on(memory.fill(async |buffer| {
+            before = buffer[0];
+            buffer.fill(byte);
+            Ok::<_, ()>(())
+        }));
+        assert_eq!(body, Ok(vec![byte; len].into()));
+        (before, body.unwrap(), memory)
+    }
+
+    fn spare_bytes(buffers: &Buffers) -> usize {
+        buffers.spares.borrow().iter().map(|spare| spare.buffer.capacity()).sum()
+    }
+
+    #[test]
+    fn a_buffer_is_reused_for_similar_sizes_unless_its_body_is_still_referenced() {
+        let buffers = buffers();
+        receive(&buffers, 10_000, 1);
+        assert_eq!(receive(&buffers, 9_500, 2).0, 1);
+        let (before, queued, memory) = receive(&buffers, 10_200, 3);
+        drop(memory);
+        assert_eq!([before, receive(&buffers, 10_200, 4).0], [2, 0]);
+        assert_eq!(queued, vec![3; 10_200]);
+    }
+
+    #[test]
+    fn spare_and_used_buffers_together_stay_within_the_budget() {
+        let buffers = buffers();
+        for len in (4_000..2 * MAX).step_by(1_500) {
+            let received = receive(&buffers, len, 1);
+            assert!(spare_bytes(&buffers) <= MAX.saturating_sub(len), "during {len}");
+            drop(received);
+            assert!(spare_bytes(&buffers) <= MAX, "after {len}");
+        }
+    }
+
+    #[test]
+    fn only_idle_buffers_are_freed() {
+        let buffers = buffers();
+        drop([1, 2, 3].map(|byte| receive(&buffers, 8192, byte)));
+        buffers.free_idle();
+        receive(&buffers, 8192, 4);
+        for left in [8192, 0] {
+            buffers.free_idle();
+            assert_eq!(spare_bytes(&buffers), left);
+        }
+    }
+}
