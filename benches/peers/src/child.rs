@@ -4,7 +4,7 @@ use std::sync::Barrier;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
+use futures_lite::future::block_on;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde_json::json;
 
@@ -12,14 +12,8 @@ use crate::Fault;
 use crate::args::ChildArgs;
 use crate::cost::{Counters, allocated, peak_memory};
 use crate::logs::{self, Log};
-use crate::work::{Checker, Work, fill};
-
-/// What one producer saw.
-struct Appended {
-    begun: Instant,
-    ended: Instant,
-    nanos: Histogram<u64>,
-}
+use crate::producer::{self, Timings, histogram};
+use crate::work::{Checker, Work};
 
 /// Runs the child and prints what it measured.
 pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
@@ -27,7 +21,8 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let work = args.class.work(args.size);
     std::fs::create_dir_all(&args.dir)?;
-    let opening = args.log.fills_when_opened().then(|| (Counters::now(&args.dir), Instant::now()));
+    let opening =
+        args.log.fills_when_opened(args.class).then(|| (Counters::now(&args.dir), Instant::now()));
     let log = logs::open(args.log, args.class, work, &args.dir)?;
     let before = opening.map_or_else(|| Counters::now(&args.dir), |(counters, _)| counters);
     let producers = append_all(log.as_ref(), work)?;
@@ -76,13 +71,11 @@ pub(crate) fn run(args: &ChildArgs) -> Result<(), Fault> {
     Ok(())
 }
 
-fn histogram() -> Histogram<u64> {
-    Histogram::new(3).expect("3 digits are within the crate's limits")
-}
-
-/// All producers at once, each a thread with one batch at a time; the first one of each is not
-/// timed.
-fn append_all(log: &dyn Log, work: Work) -> Result<Vec<Appended>, Fault> {
+/// Runs all producers at once, each on its own thread.
+fn append_all(log: &dyn Log, work: Work) -> Result<Vec<Timings>, Fault> {
+    if let Some(timings) = log.produce_internally(work)? {
+        return Ok(vec![timings]);
+    }
     let warm = Barrier::new(work.producers as usize);
     thread::scope(|scope| {
         let threads: Vec<_> = (0..work.producers)
@@ -95,34 +88,13 @@ fn append_all(log: &dyn Log, work: Work) -> Result<Vec<Appended>, Fault> {
     })
 }
 
-fn append(log: &dyn Log, work: Work, producer: u32, warm: &Barrier) -> Result<Appended, Fault> {
-    let mut bytes = vec![0; work.record_bytes * work.records as usize];
-    let mut nanos = histogram();
-    let mut begun = Instant::now();
-    let mut failed = None;
-    for batch in 0..work.batches {
-        let (lane, first) = work.place(producer, batch);
-        for (number, record) in (first..).zip(bytes.chunks_mut(work.record_bytes)) {
-            fill(record, lane, number);
-        }
-        let records: Vec<&[u8]> = bytes.chunks(work.record_bytes).collect();
-        let start = Instant::now();
-        let answer = log.append(lane, first, &records);
-        if batch > 0 {
-            nanos.record(start.elapsed().as_nanos() as u64)?;
-        }
-        failed = answer.err();
-        if batch == 0 {
-            // All pass, also one that failed: the others must not wait for ever.
-            warm.wait();
-            begun = Instant::now();
-        }
-        if failed.is_some() {
-            break;
-        }
-    }
-    match failed.or_else(|| log.settle().err()) {
-        Some(fault) => Err(fault),
-        None => Ok(Appended { begun, ended: Instant::now(), nanos }),
-    }
+fn append(log: &dyn Log, work: Work, producer: u32, warm: &Barrier) -> Result<Timings, Fault> {
+    let warmed_up = || {
+        warm.wait();
+        log.settle()
+    };
+    let append = async |lane, first, records: &[&[u8]]| log.append(lane, first, records);
+    let timings = block_on(producer::run(work, producer, warmed_up, append))?;
+    log.settle()?;
+    Ok(Timings { ended: Instant::now(), ..timings })
 }

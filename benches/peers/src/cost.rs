@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::time::TimeValLike;
@@ -43,11 +43,20 @@ impl Counters {
     }
 }
 
-/// The tenth field of the disk's `stat`, in sectors of 512 bytes.
-fn device_written(dir: &Path) -> Option<u64> {
+fn device_in_sysfs(dir: &Path) -> Option<PathBuf> {
     let device = fs::metadata(dir).ok()?.dev();
-    let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
-    let text = fs::read_to_string(path).ok()?;
+    fs::canonicalize(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()
+}
+
+/// Whether the ext4 that holds `dir` has a journal. `None` if unknown, and on other file systems.
+pub(crate) fn ext4_journal(dir: &Path) -> Option<bool> {
+    let file_system = Path::new("/sys/fs/ext4").join(device_in_sysfs(dir)?.file_name()?);
+    Some(fs::read_to_string(file_system.join("journal_task")).ok()?.trim() != "<none>")
+}
+
+/// The bytes written to the disk. The seventh field of its `stat` counts sectors of 512 bytes.
+fn device_written(dir: &Path) -> Option<u64> {
+    let text = fs::read_to_string(device_in_sysfs(dir)?.join("stat")).ok()?;
     let sectors: u64 = text.split_whitespace().nth(6)?.parse().ok()?;
     Some(sectors * 512)
 }

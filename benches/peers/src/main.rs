@@ -8,6 +8,7 @@ mod args;
 mod child;
 mod cost;
 mod logs;
+mod producer;
 mod rounds;
 mod table;
 #[cfg(test)]

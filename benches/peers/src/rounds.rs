@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::Fault;
 use crate::args::RunArgs;
+use crate::cost::ext4_journal;
 use crate::logs::Kind;
 use crate::table::{self, Row};
 use crate::work::{Class, Size};
@@ -27,6 +28,9 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), Fault> {
         return Err("--partitions applies only to --class durable-spread; omit one of them".into());
     }
     fs::create_dir_all(&args.dir)?;
+    if ext4_journal(&args.dir) == Some(false) {
+        println!("This ext4 has no journal, which makes metadata updates cheap for every log.");
+    }
     let mut tables = Vec::new();
     for class in classes {
         let logs: Vec<Kind> =
@@ -42,7 +46,7 @@ pub(crate) fn run(args: &RunArgs) -> Result<(), Fault> {
     }
     if let Some(path) = &args.json {
         let all = json!({ "schema": 1, "rounds": args.rounds, "scale": args.size.scale,
-                          "machine": machine(), "classes": tables });
+                          "machine": machine(&args.dir), "classes": tables });
         fs::write(path, format!("{all:#}\n"))
             .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     }
@@ -140,12 +144,13 @@ fn counted(args: &RunArgs, class: Class, log: Kind) -> Result<Option<(f64, f64)>
 }
 
 /// The machine in a few words.
-fn machine() -> Value {
+fn machine(dir: &Path) -> Value {
     let read = |path| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let cpu = read("/proc/cpuinfo").and_then(|text| {
         let line = text.lines().find(|line| line.starts_with("model name"))?;
         Some(line.split_once(':')?.1.trim().to_owned())
     });
     let cpus = std::thread::available_parallelism().ok().map(usize::from);
-    json!({ "cpu": cpu, "cpus": cpus, "kernel": read("/proc/sys/kernel/osrelease") })
+    json!({ "cpu": cpu, "cpus": cpus, "kernel": read("/proc/sys/kernel/osrelease"),
+            "ext4_journal": ext4_journal(dir) })
 }

@@ -81,8 +81,8 @@ pub(crate) fn markdown(class: Class, work: Work, rows: &[Row]) -> String {
         work.producers,
     );
     table.push_str(
-        "| log | MB/s | MB/s until durable | p50 us | p99 us | on disk | to the device | CPU s/GB \
-         | calls a batch | peak memory | read back |\n\
+        "| log | MB/s with the final sync | burst MB/s | p50 us | p99 us | on disk \
+         | to the device | CPU s/GB | calls a batch | peak memory | read back |\n\
          | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |\n",
     );
     for row in rows {
@@ -93,8 +93,8 @@ pub(crate) fn markdown(class: Class, work: Work, rows: &[Row]) -> String {
             table,
             "| {} | {} | {} | {} | {} | {} | {} | {} | {} | {} MB | {} |",
             row.log.name(),
-            figure(KEYS[0]),
             figure(KEYS[1]),
+            figure(KEYS[0]),
             figure(KEYS[2]),
             figure(KEYS[3]),
             figure(KEYS[4]),

@@ -131,7 +131,7 @@ fn a_table_is_medians_and_says_where_bytes_were_not_equal() {
                        "mb_per_s_until_durable": null}));
     }
     let other = table::markdown(Class::Durable, work, &[row]);
-    assert!(other.contains("| wal-db 1.1.0 | 11.0 | - |"), "{other}");
+    assert!(other.contains("| wal-db 1.1.0 | - | 11.0 |"), "{other}");
     assert!(other.contains("NOT equal"), "{other}");
     let mut row = Row::new(Kind::WalDb);
     row.add(json!({"compared_bytes": work.payload_bytes()}));

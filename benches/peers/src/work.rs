@@ -186,13 +186,17 @@ pub(crate) fn fill(record: &mut [u8], lane: u32, number: u64) {
     record[8..HEAD].copy_from_slice(&number.to_le_bytes());
     // Not compressible, and another one for each record.
     let mut state = number ^ (u64::from(lane) << 40);
-    for word in record[HEAD..].chunks_mut(8) {
+    let mut next = || {
         // Splitmix64, by Sebastiano Vigna.
         state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        word.copy_from_slice(&(mixed ^ (mixed >> 31)).to_le_bytes()[..word.len()]);
-    }
+        (mixed ^ (mixed >> 31)).to_le_bytes()
+    };
+    // This is timed with the appends. Whole words need no call of memcpy, which would dominate them.
+    let (words, rest) = record[HEAD..].as_chunks_mut::<8>();
+    words.fill_with(&mut next);
+    rest.copy_from_slice(&next()[..rest.len()]);
 }
 
 /// Holds what is read back to what was appended: each record once, each lane's in order.

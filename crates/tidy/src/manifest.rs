@@ -48,7 +48,7 @@ const HEAVY: &[(&str, &[&str])] = &[
     ("hdrhistogram", &["corelog", "corelog-bench", "corelog-interop", "corelog-peers"]),
     ("indicatif", &["corelog-bench"]),
     ("io-uring", &["corelog", "corelog-bench"]),
-    ("memmap2", &["corelog-dump"]),
+    ("memmap2", &["corelog-dump", "corelog-peers"]),
     ("metrics", &["corelog", "corelog-broker"]),
     ("nix", &["corelog-bench", "corelog-peers"]),
     ("object_store", &["corelog-tier"]),

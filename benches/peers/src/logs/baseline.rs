@@ -4,19 +4,18 @@
 //! writing is not timed. The others go to the page cache.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use ::corelog::format::UnverifiedBatch;
+use ::corelog::format::{BatchBuilder, UnverifiedBatch};
 use rustix::fs::{Advice, OFlags, fadvise};
 
-use super::corelog::batch;
+use super::corelog::messages;
+use super::plain_file::{BLOCK, gathered, write_zeros};
 use super::{Log, Sink};
 use crate::Fault;
 use crate::work::{Class, Work};
-
-const BLOCK: usize = 4096;
 
 struct Baseline {
     file: File,
@@ -29,9 +28,9 @@ pub(super) fn open(dir: &Path, class: Class, work: Work) -> Result<Box<dyn Log>,
     if is_durable {
         super::require_dsync(dir)?;
         let record = vec![0; work.record_bytes];
-        let step = batch(&vec![&record[..]; work.records as usize])?.len().next_multiple_of(BLOCK);
-        let bytes = step as u64 * work.batches * u64::from(work.producers);
-        io::copy(&mut io::repeat(0).take(bytes), &mut file)?;
+        let batch = BatchBuilder::build(messages(&vec![&record[..]; work.records as usize]))?;
+        let step = batch.len().next_multiple_of(BLOCK);
+        write_zeros(&file, step * work.batches as usize * work.producers as usize)?;
         file.sync_all()?;
         fadvise(&file, 0, None, Advice::DontNeed)?;
         let flags = OFlags::DIRECT.bits() as i32 | nix::libc::O_DSYNC;
@@ -42,15 +41,12 @@ pub(super) fn open(dir: &Path, class: Class, work: Work) -> Result<Box<dyn Log>,
 
 impl Log for Baseline {
     fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
-        let batch = batch(records)?;
+        let batch = BatchBuilder::build(messages(records))?;
         if !self.is_durable {
             return Ok((&self.file).write_all(&batch)?);
         }
         let padded = batch.len().next_multiple_of(BLOCK);
-        let mut buffer = vec![0; padded + BLOCK];
-        let start = buffer.as_ptr().align_offset(BLOCK);
-        buffer[start..][..batch.len()].copy_from_slice(&batch);
-        Ok((&self.file).write_all(&buffer[start..][..padded])?)
+        Ok(gathered(&[&batch], padded, |blocks| (&self.file).write_all(blocks))?)
     }
 
     fn sync(&self) -> Result<bool, Fault> {

@@ -13,7 +13,8 @@ use crate::Fault;
 /// Above the largest batch.
 const BATCH_BYTES_MAX: usize = 8 << 20;
 
-struct Open(Mutex<CommitLog>);
+/// The log, and a buffer that is reused for every batch.
+struct Open(Mutex<(CommitLog, MessageBuf)>);
 
 fn log(dir: &Path) -> Result<CommitLog, Fault> {
     let mut options = LogOptions::new(dir.join("log"));
@@ -22,14 +23,17 @@ fn log(dir: &Path) -> Result<CommitLog, Fault> {
 }
 
 pub(super) fn open(dir: &Path) -> Result<Box<dyn Log>, Fault> {
-    Ok(Box::new(Open(Mutex::new(log(dir)?))))
+    Ok(Box::new(Open(Mutex::new((log(dir)?, MessageBuf::default())))))
 }
 
 impl Log for Open {
     fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
-        let mut buffer: MessageBuf = records.iter().collect();
-        let mut log = self.0.lock().expect("nothing panics under this lock");
-        log.append(&mut buffer).map_err(|error| format!("{error:?}"))?;
+        let (log, buffer) = &mut *self.0.lock().expect("nothing panics under this lock");
+        buffer.clear();
+        for record in records {
+            buffer.push(record).map_err(|error| format!("{error:?}"))?;
+        }
+        log.append(buffer).map_err(|error| format!("{error:?}"))?;
         Ok(())
     }
 

@@ -10,10 +10,12 @@ use std::sync::Mutex;
 
 use corelog::calls::AppendCall;
 use corelog::machine::Runtime;
-use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, Poll, TopicConfig};
+use corelog::{Ack, Client, Engine, Message, PartitionId, Poll, TopicConfig};
+use futures_lite::future::block_on;
 
-use super::{Log, Sink};
+use super::{Kind, Log, Sink};
 use crate::Fault;
+use crate::producer::{self, Timings};
 use crate::work::{Class, Work};
 
 /// Partitions that one request creates.
@@ -22,13 +24,8 @@ const A_REQUEST: u32 = 1000;
 /// Appends in flight in [`Class::PipelinedSmall`].
 const IN_FLIGHT: usize = 1024;
 
-pub(super) fn batch(records: &[&[u8]]) -> Result<Vec<u8>, Fault> {
-    let frames: usize = records.iter().map(|record| record.len() + 48).sum();
-    let mut batch = BatchBuilder::with_capacity(256 + frames);
-    for record in records {
-        batch.push(Message::new(record))?;
-    }
-    Ok(batch.finish()?)
+pub(super) fn messages<'a>(records: &[&'a [u8]]) -> impl Iterator<Item = Message<'a>> {
+    records.iter().copied().map(Message::new)
 }
 
 fn partitions(work: Work) -> u32 {
@@ -44,16 +41,19 @@ struct Open {
     client: Client,
     ack: Ack,
     partitions: u32,
-    in_flight: Option<Mutex<VecDeque<AppendCall>>>,
+    is_on_shard: bool,
+    in_flight_max: usize,
+    in_flight: Mutex<VecDeque<AppendCall>>,
 }
 
 pub(super) fn open(
     dir: &Path,
+    kind: Kind,
     class: Class,
     work: Work,
-    runtime: Runtime,
-    enforce_fsync: bool,
 ) -> Result<Box<dyn Log>, Fault> {
+    let runtime = if kind == Kind::Corelog { Runtime::Glommio } else { Runtime::Ring };
+    let enforce_fsync = class.is_durable() && kind != Kind::CorelogAsked;
     let mut builder = Engine::builder(dir.join("data")).shards(1).pin(true).runtime(runtime);
     if let Some(bytes) = work.journal_bytes {
         builder = builder.journal(true).journal_bytes(bytes);
@@ -78,30 +78,49 @@ pub(super) fn open(
         _ if class.is_durable() => Ack::Durable,
         _ => Ack::Written,
     };
-    let in_flight = (class == Class::PipelinedSmall).then(Mutex::default);
-    Ok(Box::new(Open { engine, client, ack, partitions, in_flight }))
+    let in_flight_max = match (kind, class) {
+        (Kind::CorelogPipelined, _) => 2,
+        (_, Class::PipelinedSmall) => IN_FLIGHT,
+        _ => 1,
+    };
+    let (is_on_shard, in_flight) = (kind == Kind::CorelogOnShard, Mutex::default());
+    Ok(Box::new(Open { engine, client, ack, partitions, is_on_shard, in_flight_max, in_flight }))
 }
 
 impl Log for Open {
     fn append(&self, lane: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
-        let call = self.client.append(id(lane % self.partitions), batch(records)?, self.ack);
-        let due = match &self.in_flight {
-            None => Some(call),
-            Some(calls) => {
-                let mut calls = calls.lock().expect("no producer has panicked");
+        let partition = id(lane % self.partitions);
+        let call = self.client.append_messages(partition, messages(records), self.ack);
+        let due = match self.in_flight_max {
+            1 => Some(call),
+            max => {
+                let mut calls = self.in_flight.lock().expect("no producer has panicked");
                 calls.push_back(call);
-                if calls.len() < IN_FLIGHT { None } else { calls.pop_front() }
+                if calls.len() < max { None } else { calls.pop_front() }
             }
         };
         due.map(AppendCall::wait).transpose()?;
         Ok(())
     }
 
+    fn produce_internally(&self, work: Work) -> Result<Option<Timings>, Fault> {
+        if !self.is_on_shard {
+            return Ok(None);
+        }
+        let ack = self.ack;
+        let timings = self.engine.run_on_shard(0, move |shard| {
+            let append = async move |_, _, records: &[&[u8]]| {
+                shard.append_messages(id(0), messages(records), ack).await?;
+                Ok(())
+            };
+            producer::run(work, 0, || Ok(()), append)
+        });
+        block_on(timings)?.map(Some)
+    }
+
     fn settle(&self) -> Result<(), Fault> {
-        if let Some(calls) = &self.in_flight {
-            for call in calls.lock().expect("no producer has panicked").drain(..) {
-                call.wait()?;
-            }
+        for call in self.in_flight.lock().expect("no producer has panicked").drain(..) {
+            call.wait()?;
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ mod corelog;
 mod fjall;
 mod okaywal;
 mod open_wal;
+mod plain_file;
 mod raft_engine;
 mod raw;
 mod wal_db;
@@ -13,10 +14,10 @@ mod walrus;
 
 use std::path::Path;
 
-use ::corelog::machine::Runtime;
 use clap::ValueEnum;
 
 use crate::Fault;
+use crate::producer::Timings;
 use crate::work::{Checker, Class, Work};
 
 /// A log that is open for appends.
@@ -24,6 +25,11 @@ pub(crate) trait Log: Send + Sync {
     /// Appends a batch; the answer is worth what the class says. `first` is the number of its first
     /// record in the lane.
     fn append(&self, lane: u32, first: u64, records: &[&[u8]]) -> Result<(), Fault>;
+
+    /// Runs the only producer on the log's own thread. `None` if producers are to call [`Log::append`].
+    fn produce_internally(&self, _: Work) -> Result<Option<Timings>, Fault> {
+        Ok(None)
+    }
 
     /// Waits for the appends that are still in flight.
     fn settle(&self) -> Result<(), Fault> {
@@ -49,6 +55,10 @@ pub(crate) enum Kind {
     CorelogRing,
     /// Durability requested per append, on a topic without enforce_fsync.
     CorelogAsked,
+    /// One producer that sends a batch before it waits for the previous one.
+    CorelogPipelined,
+    /// One producer that runs on the shard, through run_on_shard.
+    CorelogOnShard,
     /// Corelog's batches in a plain file: buffered, or O_DSYNC over written blocks.
     Baseline,
     RawDirect,
@@ -69,6 +79,8 @@ impl Kind {
             Kind::Corelog => "corelog",
             Kind::CorelogRing => "corelog on ring",
             Kind::CorelogAsked => "corelog on ring, a topic without enforce_fsync",
+            Kind::CorelogPipelined => "corelog on ring, two batches in flight",
+            Kind::CorelogOnShard => "corelog on ring, producer on the shard",
             Kind::Baseline => "a file with Corelog's batches",
             Kind::RawDirect => "a file, O_DIRECT, allocated before",
             Kind::RawBuffered => "a file, pwrite (and fdatasync)",
@@ -83,14 +95,16 @@ impl Kind {
     }
 
     /// True if opening it fills its files with zeros. That is timed, as Corelog's zeros are.
-    pub(crate) fn fills_when_opened(self) -> bool {
-        self == Kind::Okaywal
+    pub(crate) fn fills_when_opened(self, class: Class) -> bool {
+        self == Kind::Okaywal || (self == Kind::RawDirect && class.is_durable())
     }
 
     /// Whether it makes the promise of this class, to so many producers.
     pub(crate) fn offers(self, class: Class) -> bool {
         match self {
             Kind::Corelog | Kind::CorelogRing | Kind::RaftEngine => true,
+            Kind::CorelogPipelined => class == Class::Written,
+            Kind::CorelogOnShard => matches!(class, Class::Durable | Class::DurableSmall),
             Kind::Baseline => {
                 !matches!(class, Class::WrittenMany | Class::DurableMany | Class::DurableSpread)
             }
@@ -117,9 +131,11 @@ pub(crate) fn open(
     dir: &Path,
 ) -> Result<Box<dyn Log>, Fault> {
     match kind {
-        Kind::Corelog => corelog::open(dir, class, work, Runtime::Glommio, class.is_durable()),
-        Kind::CorelogRing => corelog::open(dir, class, work, Runtime::Ring, class.is_durable()),
-        Kind::CorelogAsked => corelog::open(dir, class, work, Runtime::Ring, false),
+        Kind::Corelog
+        | Kind::CorelogRing
+        | Kind::CorelogAsked
+        | Kind::CorelogPipelined
+        | Kind::CorelogOnShard => corelog::open(dir, kind, class, work),
         Kind::Baseline => baseline::open(dir, class, work),
         Kind::RawDirect => raw::open(dir, class, work, true),
         Kind::RawBuffered => raw::open(dir, class, work, false),
@@ -143,9 +159,11 @@ pub(crate) fn read(
 ) -> Result<Option<u64>, Fault> {
     let mut sink = |record: &[u8]| checker.feed(record);
     match kind {
-        Kind::Corelog | Kind::CorelogRing | Kind::CorelogAsked => {
-            corelog::read(dir, work, &mut sink)?
-        }
+        Kind::Corelog
+        | Kind::CorelogRing
+        | Kind::CorelogAsked
+        | Kind::CorelogPipelined
+        | Kind::CorelogOnShard => corelog::read(dir, work, &mut sink)?,
         Kind::Baseline => baseline::read(dir, class, &mut sink)?,
         Kind::RawDirect => raw::read(dir, work, true, &mut sink)?,
         Kind::RawBuffered => raw::read(dir, work, false, &mut sink)?,

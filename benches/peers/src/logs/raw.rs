@@ -1,29 +1,29 @@
 //! A plain file: what a program without a log's work (checksums, index, segments, recovery) gets.
 //!
 //! Buffered: pwrite, and fdatasync where the answer is durable. Direct: O_DIRECT at depth 1 into an
-//! allocated file, with RWF_DSYNC where it is durable; batches are padded to blocks.
+//! allocated file; batches are padded to blocks. Durable ones are written with O_DSYNC over zeros,
+//! whose writing is timed, as Corelog's is.
 
 use std::fs::{File, OpenOptions};
-use std::io::IoSlice;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::{FallocateFlags, OFlags, fallocate};
-use rustix::io::{ReadWriteFlags, pwritev2};
+use nix::libc::{O_DIRECT, O_DSYNC};
+use rustix::fs::{FallocateFlags, fallocate};
 
+use super::plain_file::{BLOCK, gathered, write_zeros};
 use super::{Log, Sink};
 use crate::Fault;
 use crate::work::{Class, RECORD_BYTES, Work};
-
-const BLOCK: usize = 4096;
 
 struct Raw {
     file: File,
     /// Where the next batch goes.
     at: AtomicU64,
-    is_durable: bool,
-    is_direct: bool,
+    /// The bytes that each batch takes.
+    step: usize,
+    needs_sync: bool,
 }
 
 /// Bytes that a batch takes.
@@ -38,50 +38,31 @@ pub(super) fn open(
     work: Work,
     is_direct: bool,
 ) -> Result<Box<dyn Log>, Fault> {
-    if class == Class::Durable {
-        super::require_dsync(dir)?;
-    }
-    let flags = if is_direct { OFlags::DIRECT } else { OFlags::empty() };
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .custom_flags(flags.bits() as i32)
-        .open(dir.join("file"))?;
+    let (path, step) = (dir.join("file"), step(work, is_direct));
+    let mut file = File::create_new(&path)?;
     if is_direct {
-        let bytes = step(work, true) as u64 * work.batches * u64::from(work.producers);
-        fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+        let open = |flags| OpenOptions::new().write(true).custom_flags(flags).open(&path);
+        let bytes = step * work.batches as usize * work.producers as usize;
+        file = open(O_DIRECT)?;
+        fallocate(&file, FallocateFlags::empty(), 0, bytes as u64)?;
+        if class.is_durable() {
+            super::require_dsync(dir)?;
+            write_zeros(&file, bytes)?;
+            file = open(O_DIRECT | O_DSYNC)?;
+        }
         file.sync_all()?;
     }
-    let is_durable = class.is_durable();
-    Ok(Box::new(Raw { file, at: AtomicU64::new(0), is_durable, is_direct }))
+    let needs_sync = class.is_durable() && !is_direct;
+    Ok(Box::new(Raw { file, at: AtomicU64::new(0), step, needs_sync }))
 }
 
 impl Log for Raw {
     fn append(&self, _: u32, _: u64, records: &[&[u8]]) -> Result<(), Fault> {
-        let bytes = records.len() * RECORD_BYTES;
-        if !self.is_direct {
-            // One call: the records lie one behind the other.
-            let buffer = records.concat();
-            let at = self.at.fetch_add(bytes as u64, Ordering::Relaxed);
-            self.file.write_all_at(&buffer, at)?;
-            if self.is_durable {
-                self.file.sync_data()?;
-            }
-            return Ok(());
-        }
-        let padded = bytes.next_multiple_of(BLOCK);
-        let mut buffer = vec![0; padded + BLOCK];
-        let start = buffer.as_ptr().align_offset(BLOCK);
-        let aligned = &mut buffer[start..start + padded];
-        for (place, record) in aligned.chunks_mut(RECORD_BYTES).zip(records) {
-            place.copy_from_slice(record);
-        }
-        let flags = if self.is_durable { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
-        let at = self.at.fetch_add(padded as u64, Ordering::Relaxed);
-        let mut done = 0;
-        while done < padded {
-            let rest = [IoSlice::new(&aligned[done..])];
-            done += pwritev2(&self.file, &rest, at + done as u64, flags)?;
+        gathered(records, self.step, |batch| {
+            self.file.write_all_at(batch, self.at.fetch_add(self.step as u64, Ordering::Relaxed))
+        })?;
+        if self.needs_sync {
+            self.file.sync_data()?;
         }
         Ok(())
     }
