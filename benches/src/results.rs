@@ -135,6 +135,8 @@ pub(crate) struct EqualSyncs {
     /// None if the engine synced every write.
     pub(crate) engine_syncs: Option<u64>,
     pub(crate) engine_bytes: u64,
+    /// True if the baseline synced every request, which may still be less often than the engine.
+    pub(crate) capped: bool,
 }
 
 /// Appends including their final sync, as medians over the rounds.
@@ -189,7 +191,15 @@ impl Phase {
             ceiling_bytes: rounds().map(|round| round.ceiling_bytes).sum(),
             engine_syncs: rounds().map(|round| round.engine_syncs).sum(),
             engine_bytes: rounds().map(|round| round.engine_bytes).sum(),
+            capped: rounds().any(|round| round.capped),
         })
+    }
+
+    /// The 95 % interval of the engine's rate over that of the baseline that syncs as often.
+    pub(crate) fn equal_syncs_interval(&self) -> Option<(f64, f64)> {
+        let ratio =
+            |round: &PhaseRound| Some(round.synced?.0 / round.equal_syncs?.ceiling_mb_per_s);
+        median_interval(&self.rounds.iter().filter_map(ratio).collect::<Vec<_>>())
     }
 
     /// Whether the average round is long enough to tell what limited it.

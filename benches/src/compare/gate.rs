@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::rows::WITH_SYNC;
+use super::rows::SYNCED;
 use super::{Comparison, Row};
 
 /// The prefix of a condition on the second result's value.
@@ -139,7 +139,8 @@ impl Gate {
         let short = key.replace(".latency_us.", ".");
         let ends = |key: &str| key == self.key || key.ends_with(&format!(".{}", self.key));
         // Older results lack the figures with the final sync, so a condition must ask for them.
-        (ends(key) || ends(&short)) && key.contains(WITH_SYNC) == self.key.contains(WITH_SYNC)
+        (ends(key) || ends(&short))
+            && SYNCED.iter().all(|part| key.contains(part) == self.key.contains(part))
     }
 
     fn judge_row(&self, row: &Row) -> Result<Held, Undecided> {

@@ -7,8 +7,8 @@ use crate::stats::{median, share};
 /// Relative difference up to which two figures are the same one, rounded.
 const SAME: f64 = 1e-6;
 
-/// Part of the key of every figure that includes the final sync.
-pub(super) const WITH_SYNC: &str = "with_sync";
+/// The key of a figure that includes the final sync contains one of these.
+pub(super) const SYNCED: [&str; 2] = ["with_sync", "equal_syncs"];
 
 /// A figure of both sides.
 #[derive(Debug, Clone)]
@@ -84,12 +84,17 @@ pub(super) fn share_key(phase: &str) -> String {
 }
 
 fn synced_appends() -> Vec<Figure> {
-    let figure =
-        |key, repeat| Figure { key, lower_is_better: false, phase: "append".to_owned(), repeat };
-    let (engine, raw) = ("with_sync_mb_per_s", "ceiling_with_sync_mb_per_s");
+    let figure = |key, repeat| Figure {
+        key: format!("append.{key}"),
+        lower_is_better: false,
+        phase: "append".to_owned(),
+        repeat,
+    };
+    let engine = "with_sync_mb_per_s";
     vec![
-        figure(format!("append.{WITH_SYNC}.mb_per_s"), Repeat::Median(engine)),
-        figure(format!("append.summary.{WITH_SYNC}.share"), Repeat::Share(engine, raw)),
+        figure("with_sync.mb_per_s", Repeat::Median(engine)),
+        figure("summary.with_sync.share", Repeat::Share(engine, "ceiling_with_sync_mb_per_s")),
+        figure("summary.equal_syncs.share", Repeat::Share(engine, "ceiling_equal_syncs_mb_per_s")),
     ]
 }
 

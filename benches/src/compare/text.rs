@@ -11,7 +11,7 @@ use super::{Comparison, Held, Row};
 const DIFFERENCES_SHOWN: usize = 12;
 
 const BURST_NOTE: &str =
-    "Only `with_sync` rows include the final sync. Other append rates are those of a burst.";
+    "Only `with_sync` and `equal_syncs` include the final sync. Other append rates are bursts.";
 
 impl Comparison {
     /// A table, warnings above it, conditions below.

@@ -164,10 +164,16 @@ fn phase_json(phase: &Phase) -> Value {
         },
         "matched": phase.matched(),
         "with_sync": phase.with_sync(),
-        "equal_syncs": phase.equal_syncs(),
+        "equal_syncs": equal_syncs_json(phase),
         "usage": used.map(|used| used.to_json(bytes, is_append.then_some(bytes))),
         "rounds": phase.rounds.iter().map(round_json).collect::<Vec<_>>(),
     })
+}
+
+fn equal_syncs_json(phase: &Phase) -> Option<Value> {
+    let mut json = json!(phase.equal_syncs()?);
+    json["ratio_interval_95"] = interval_json(phase.equal_syncs_interval());
+    Some(json)
 }
 
 fn round_json(round: &PhaseRound) -> Value {
@@ -188,6 +194,7 @@ fn round_json(round: &PhaseRound) -> Value {
         "matched": round.matched,
         "with_sync_mb_per_s": round.synced.map(|(engine, _)| engine),
         "ceiling_with_sync_mb_per_s": round.synced.map(|(_, raw)| raw),
+        "ceiling_equal_syncs_mb_per_s": round.equal_syncs.map(|raw| raw.ceiling_mb_per_s),
         "series": series_json(&round.series, round.elapsed),
     })
 }

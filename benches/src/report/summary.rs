@@ -8,7 +8,6 @@ use serde_json::Value;
 use super::json::ratio_key;
 use crate::size::human;
 use crate::stats::{including, share};
-use crate::units::{percent, quantity};
 
 /// A phase's result, compared with each baseline that was measured.
 #[derive(Debug, Serialize)]
@@ -63,26 +62,29 @@ impl Summary {
             equal_syncs: compare(
                 synced["mb_per_s"].as_f64(),
                 &phase["equal_syncs"]["ceiling_mb_per_s"],
-                &Value::Null,
+                &phase["equal_syncs"]["ratio_interval_95"],
             ),
         }
     }
 
-    /// A line on how often each side synced, given the JSON of the phase.
-    pub(super) fn syncs_line(&self, phase: &Value) -> Option<String> {
-        let count = |key: &str| phase["equal_syncs"][key].as_u64();
-        let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, human(count(bytes)?)));
-        let engine = side("engine_syncs", "engine_bytes").unwrap_or("on every write".to_owned());
-        let raw = side("ceiling_syncs", "ceiling_bytes")?;
-        let counts = format!("earlier syncs: engine {engine}, raw {raw}");
-        Some(match self.equal_syncs.as_ref().filter(|_| count("ceiling_syncs") > Some(0)) {
-            Some(equal) => {
-                let (share, rate) = (percent(equal.fraction), quantity(equal.baseline, "MB/s"));
-                format!("{share} of raw that syncs as often ({rate}); {counts}")
-            }
-            None => counts,
-        })
+    /// The share and the name of the baseline that syncs as it writes, if it ran in `phase`.
+    pub(super) fn of_syncing(&self, phase: &Value) -> Option<(&Share, &'static str)> {
+        let raw = &phase["equal_syncs"];
+        let name = match raw["capped"] == true {
+            true => "raw that syncs once per --ceiling-block",
+            false => "raw that syncs as often",
+        };
+        (raw["ceiling_syncs"].as_u64()? > 0).then_some((self.equal_syncs.as_ref()?, name))
     }
+}
+
+/// A line on how often each side synced, given the JSON of a phase.
+pub(super) fn syncs_line(phase: &Value) -> Option<String> {
+    let count = |key: &str| phase["equal_syncs"][key].as_u64();
+    let side = |syncs, bytes| Some(format!("{} in {}", count(syncs)?, human(count(bytes)?)));
+    let engine = side("engine_syncs", "engine_bytes").unwrap_or("on every write".to_owned());
+    let raw = side("ceiling_syncs", "ceiling_bytes")?;
+    Some(format!("earlier syncs: engine {engine}, raw {raw}"))
 }
 
 /// The prefix of a phase's plain rate. That of appends excludes the final sync, so it is a burst.

@@ -120,6 +120,7 @@ fn the_json_is_the_golden_one() {
         for round in golden[phase]["rounds"].as_array_mut().unwrap() {
             round["with_sync_mb_per_s"] = json!((phase == "append").then_some(450.0));
             round["ceiling_with_sync_mb_per_s"] = json!((phase == "append").then_some(600.0));
+            round["ceiling_equal_syncs_mb_per_s"] = Value::Null;
         }
     }
     assert_eq!(json, summarised(golden), "\n{json:#}");
@@ -522,6 +523,7 @@ fn reports_state_how_often_each_side_synced() {
                 ceiling_bytes: 1_000_000_000,
                 engine_syncs: Some(2 * syncs),
                 engine_bytes: 2_000_000_000,
+                capped: false,
             });
         }
         for shown in report(&outcome, text_and_page) {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde_json::Value;
 
 use super::Report;
-use super::summary::{Share, Summary, burst_prefix};
+use super::summary::{Share, Summary, burst_prefix, syncs_line};
 use crate::account::Used;
 use crate::ceiling::sweep::{describe, write_fio_hint};
 use crate::latency::Latency;
@@ -80,7 +80,8 @@ impl Report<'_> {
         let burst = burst_prefix(name);
         let lines = [
             synced,
-            summary.syncs_line(&run[name]),
+            summary.of_syncing(&run[name]).map(|(share, raw)| compared(share, raw, "")),
+            syncs_line(&run[name]),
             Some(format!("{burst}{}, {raw}", value(engine))),
             summary.matched.as_ref().map(|it| format!("{burst}{}", compared(it, "matched", ""))),
         ];

@@ -16,29 +16,39 @@ fn compare_leads_with_the_final_sync_and_keeps_the_meaning_of_conditions() {
         run["machine"]["ext4_journal"] = json!(false);
         run["machine"]["file_system_note"] = json!("a note");
         run["append"]["with_sync"]["mb_per_s"] = json!(rate);
-        let round = json!({"with_sync_mb_per_s": rate, "ceiling_with_sync_mb_per_s": 600});
+        let round = json!({
+            "with_sync_mb_per_s": rate,
+            "ceiling_with_sync_mb_per_s": 600,
+            "ceiling_equal_syncs_mb_per_s": 500,
+        });
+        run["append"]["equal_syncs"] = json!({"ceiling_mb_per_s": 500});
         run["append"]["rounds"] = json!(vec![round; 9]);
         fs::write(dir.join(name), run.to_string()).unwrap();
     }
     let text = ran(&dir, "compare a b", 0);
     let mut rows = text.lines().filter(|line| line.starts_with("append."));
-    for key in ["append.with_sync.mb_per_s", "append.summary.with_sync.share"] {
+    for key in [
+        "append.with_sync.mb_per_s",
+        "append.summary.with_sync.share",
+        "append.summary.equal_syncs.share",
+    ] {
         let row = rows.next().unwrap();
         assert!(row.starts_with(key) && row.ends_with("worse"), "{text}");
     }
     let text = ran(&dir, "compare old b --fail-if mb_per_s<-5% --fail-if share<-5%", 0);
     assert!(!text.contains("environments differ"), "{text}");
     ran(&dir, "compare old b --fail-if append.with_sync.mb_per_s<-5%", 1);
+    ran(&dir, "compare a b --fail-if value:append.summary.equal_syncs.share<0.8", 1);
 }
 
 #[test]
 fn with_enforce_fsync_the_baseline_syncs_every_write() {
     let dir = dir("synced-enforced");
-    let flags = "run --total 40K --rounds 1 --shards 1 --partitions 1 --batch-messages 4 \
+    let flags = "run --total 120K --rounds 6 --shards 1 --partitions 1 --batch-messages 4 \
                  --ceiling-block 8KiB --enforce-fsync --durable-samples 0 --json a --html page";
     let text = ran(&dir, flags, 0);
     for shown in [text, fs::read_to_string(dir.join("page")).unwrap()] {
-        for words in ["of raw that syncs as often", "engine on every write"] {
+        for words in ["of raw that syncs once per --ceiling-block", "engine on every write"] {
             assert!(shown.contains(words), "{shown}");
         }
     }
@@ -46,6 +56,7 @@ fn with_enforce_fsync_the_baseline_syncs_every_write() {
     as_its_schema_says("run", &run);
     let count = |key: &str| run["append"]["equal_syncs"][key].as_u64().unwrap();
     assert_eq!(count("ceiling_syncs") * 8192, count("ceiling_bytes"));
+    assert!(run["append"]["summary"]["equal_syncs"]["interval_95"].is_array());
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::charts::Phase;
 use super::markup::{escape, figure, quantity, text};
-use crate::report::summary::{Share, Summary, burst_prefix};
+use crate::report::summary::{Share, Summary, burst_prefix, syncs_line};
 use crate::units::{percent, scaled};
 
 const NOTE: &str = "<p class=\"note\">Rates and baselines are medians over the rounds. \
@@ -58,7 +58,8 @@ fn card(run: &Value, phase: &Phase<'_>) -> String {
         );
     }
     card.extend(synced.map(|synced| compared("", synced, "raw speed with its sync")));
-    card.extend(summary.syncs_line(json).map(|line| format!("<p>{line}</p>\n")));
+    card.extend(summary.of_syncing(json).map(|(share, raw)| compared("", share, raw)));
+    card.extend(syncs_line(json).map(|line| format!("<p>{line}</p>\n")));
     if let Some(raw) = &summary.raw {
         let rate = synced.map(|_| format!("{burst}{}, ", quantity(Some(raw.engine), unit)));
         card += &compared(&rate.unwrap_or_default(), raw, "raw speed");

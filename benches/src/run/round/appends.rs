@@ -157,6 +157,7 @@ impl<O: Opener> Runner<'_, O> {
             ceiling_bytes,
             engine_syncs,
             engine_bytes,
+            capped: ceiling_syncs < cadence.syncs,
         };
         if cadence.syncs == 0 {
             return Ok(Some(result(synced_once, 0, ceiling_bytes)));
