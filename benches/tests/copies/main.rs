@@ -30,20 +30,23 @@ fn messages_are_copied_once_to_the_device_and_never_to_a_consumer() {
     let config = TopicConfig { partitions: 1, ..TopicConfig::default() };
     client.catalog().create_topic(stream.id, "copies", config).wait().unwrap();
 
+    // While the disk is congested, the log moves unwritten bytes into larger buffers. That depends on
+    // the machine, so storage's tests bound it on a simulated disk.
+    let carried = || client.stats_blocking().unwrap().shards[0].counts.bytes_carried;
     let mut rows = Vec::new();
     for (ack, what) in [
         (Ack::Appended, "append, acknowledged when appended"),
         (Ack::Written, "append, acknowledged when written"),
         (Ack::Durable, "append, acknowledged when durable"),
     ] {
-        let sent = batch(1000, 1000);
+        let (sent, carried_before) = (batch(1000, 1000), carried());
         let (bytes, copied) = interpose::copied(|| {
             let bytes = append(&client, &sent, ack);
             // What was answered early is copied later, if at all.
             client.flush_blocking(PARTITION, Ack::Written).unwrap();
             bytes
         });
-        rows.push((what, 1.0, bytes, copied));
+        rows.push((what, 1.0, bytes, copied - (carried() - carried_before)));
     }
     let small = batch(10, 100);
     let (bytes, copied) = interpose::copied(|| append(&client, &small, Ack::Written));

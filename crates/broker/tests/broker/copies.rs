@@ -13,9 +13,8 @@ use crate::client::{Client, join};
 use crate::messages::{self, From, ME};
 use crate::running::Running;
 
-/// How far a path may be off what is due: the first bytes of a batch may come with its header, and
-/// a block that is written again is copied again.
-const SLACK: f64 = 0.2;
+/// The tolerance: up to 4 KiB of a batch arrive with its header, and up to 4 KiB are saved for the next write.
+const SLACK: f64 = 0.1;
 
 /// What is sent: messages of 1,000 bytes a batch, batches, and the copies that are due. How often a
 /// lone message's block is written again depends on the disk.
@@ -32,14 +31,20 @@ fn a_message_is_copied_once_from_a_socket_to_the_device_and_never_to_a_socket() 
     interpose::check();
     for runtime in [Runtime::Glommio, Runtime::Ring] {
         for (messages, batches, due) in SHAPES {
-            let broker = Running::start_with(move |config| config.runtime = Some(runtime));
+            let broker = Running::start_with(move |config| {
+                config.runtime = Some(runtime);
+                config.metrics = Some("127.0.0.1:0".parse().unwrap());
+            });
             let mut client = broker.log_in();
             // Two shards: some are the connection's own, the others are sent on.
             messages::create(&mut client, 4, &[]);
             let what = format!("{messages} a batch on {runtime}");
             let (bytes, copied) = sent(&mut client, messages, batches);
-            let copies = copied as f64 / bytes as f64;
-            println!("{what}: {copies:.3} copies in");
+            // While the disk is congested, the log moves unwritten bytes into larger buffers. That
+            // depends on the machine, so storage's tests bound it on a simulated disk.
+            let carried = broker.http().metric("corelog_log_carried_bytes_total");
+            let copies = (copied as f64 - carried) / bytes as f64;
+            println!("{what}: {copies:.3} copies in, besides {carried} carried bytes");
             if let Some(due) = due {
                 assert!((copies - due).abs() < SLACK, "{what}: {copies:.3} copies of a byte");
             }

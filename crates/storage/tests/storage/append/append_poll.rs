@@ -211,6 +211,24 @@ fn durable_appends_share_syncs_and_a_tail_block_is_rewritten() {
 }
 
 #[test]
+fn large_batches_are_not_copied_again_while_the_disk_keeps_up() {
+    for messages in [100, 1000] {
+        for ack in [Ack::Appended, Ack::Written, Ack::Durable] {
+            run(8, move |platform| async move {
+                let log = open(&platform, LogConfig::default()).await;
+                let sent = batch(0, &vec![1000; messages]);
+                for _ in 0..10 {
+                    append_wait(&log, &sent, ack).await;
+                }
+                log.flush(Ack::Written).await.unwrap();
+                let carried = log.stats().bytes_carried;
+                assert!(carried < 10 * 4096, "{messages} messages, {ack:?}: {carried} bytes");
+            });
+        }
+    }
+}
+
+#[test]
 fn enforce_fsync_answers_and_shows_only_what_is_durable() {
     run(9, |platform| async move {
         let config = LogConfig { enforce_fsync: true, ..LogConfig::default() };
