@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Tests scripts/deploy without a container engine. Brokers run with the Dockerfile's command and
-# environment, as PID 1 with a read-only root and an arbitrary uid. Their metrics feed the alert rules.
+# Tests the alert rules on the metrics of real brokers, the seccomp recipe, and brokers under the usual limit on
+# locked memory. scripts/test-containers.sh tests the Dockerfile and the compose files.
 # Usage: scripts/test-deploy.sh target/PROFILE
 # Needs root, the tools below, and the CLI from `scripts/interop.sh --build` or CORELOG_IGGY_CLI.
 set -euo pipefail
@@ -10,39 +10,37 @@ bin=$(realpath "${1:?usage: $0 target/PROFILE}")
 cd "$(dirname "$0")/.."
 . scripts/steps.sh
 cli=${CORELOG_IGGY_CLI:-$PWD/target/interop/debug/iggy}
-for tool in bwrap curl ip jq openssl promtool setpriv "$cli"; do
+for tool in curl ip jq openssl promtool setpriv "$cli"; do
   command -v "$tool" >/dev/null || fail "$tool is missing; see the top of this script"
 done
 deploy=$PWD/scripts/deploy
 mkdir -p target
 scratch=$(mktemp -d "$PWD/target/deploy.XXXXXX")
 trap '[ $? = 0 ] || tail -n 20 "$scratch"/*.log || true; rm -rf "$scratch"' EXIT
-cd "$scratch"
+# The brokers' user may have no access to the repository, so it gets its files at other paths.
+chmod 755 "$scratch"
+mount -t tmpfs tmpfs /run
+mkdir /run/{bin,scratch}
+mount --bind "$bin" /run/bin
+mount --bind "$scratch" /run/scratch
+cd /run/scratch
 ip link set lo up
 umask 022
 # The usual limit on locked memory, which a rootless engine cannot raise.
 ulimit -l 8192
 
-instruction() { sed -n "s/^$1 //p" "$deploy/Dockerfile"; }
-mapfile -t environment < <(instruction ENV && sed -n 's/^ *\(CORELOG_.*\): /\1=/p' "$deploy/service.yaml")
-mapfile -t entrypoint < <(instruction ENTRYPOINT | jq -r '.[]')
-mapfile -t healthcheck < <(instruction 'HEALTHCHECK .* CMD' | jq -r '.[]')
-read -ra volume_mode < <(instruction 'RUN install' | sed 's/ [^ ]*$//')
-volume=$(instruction VOLUME)
+environment=(CORELOG_LISTEN=127.0.0.1:8090 CORELOG_METRICS=127.0.0.1:9090 CORELOG_ROOT_PASSWORD_FILE=secrets/root-password)
 mkdir secrets
 echo from-a-file >secrets/root-password
 openssl rand -base64 32 >secrets/cluster
 
-# container NAME [ARGUMENT..]: `docker run --read-only --cap-drop ALL --user 54321`, on the volume NAME.
-container() {
-  install "${volume_mode[@]}" "$1"
-  bwrap --unshare-pid --as-pid-1 --info-fd 3 --chdir / --proc /proc --dev /dev --ro-bind /sys /sys \
-    --ro-bind /usr /usr --ro-bind /lib /lib --ro-bind-try /lib64 /lib64 --ro-bind "$bin" /usr/local/bin \
-    --dir /run/secrets --ro-bind secrets /run/secrets --dir "$volume" --bind "$1" "$volume" --remount-ro / \
-    setpriv --reuid 54321 --regid 0 --clear-groups --inh-caps -all --bounding-set -all \
-    env -i PATH=/usr/local/bin "${environment[@]}" "${entrypoint[@]}" "${@:2}"
+# broker NAME [ARGUMENT..]: replaces the shell with a broker on NAME/data. It is not root, to which the limit would not apply.
+broker() {
+  install -d -o 54321 "$1"
+  exec setpriv --reuid 54321 --regid 54321 --clear-groups \
+    env -i "${environment[@]}" CORELOG_DATA="$1/data" /run/bin/corelog-broker "${@:2}"
 }
-once() { container "$@" 3>/dev/null; }
+once() (broker "$@")
 eventually() {
   local deadline=$((SECONDS + 60))
   until "$@"; do
@@ -50,19 +48,17 @@ eventually() {
     sleep 0.1
   done
 }
-declare -A job pid
+declare -A pid
 start() {
   : >"$1.log"
-  container "$@" 3>"$1.info" >>"$1.log" 2>&1 &
-  job[$1]=$!
+  broker "$@" >>"$1.log" 2>&1 &
+  pid[$1]=$!
   eventually grep -q '^listening on' "$1.log"
-  pid[$1]=$(jq '."child-pid"' "$1.info")
-  grep -q '^NSpid:.*\s1$' "/proc/${pid[$1]}/status" || fail "$1 is not PID 1"
 }
 stop() {
   kill -TERM "${pid[$1]}"
   eventually test ! -e "/proc/${pid[$1]}"
-  wait "${job[$1]}" || fail "$1 exited with $? after SIGTERM"
+  wait "${pid[$1]}" || fail "$1 exited with $? after SIGTERM"
 }
 # Without the user's contexts and keyring.
 iggy() {
@@ -110,12 +106,11 @@ jq -n '{defaultAction: "SCMP_ACT_ERRNO", syscalls: [["io_uring_setup", "swapon"]
 
 step "one node keeps a message across SIGTERM"
 start single
-"${healthcheck[@]}"
 eventually scrape started '^up.* 1$'
 iggy stream create shop
 iggy topic create shop orders 1 none
 iggy message send --partition-id 0 shop orders first-order
-once single --backup "$volume/backup"
+once single backup single/backup
 eventually scrape used '^up.* 1$'
 fires started used
 sed -E 's/^(corelog_unsynced_age_seconds.*) .*/\1 61/' used.prom >unsynced.prom
@@ -145,8 +140,8 @@ step "certificates"
 for days in 90 3; do
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=localhost -days $days \
     -keyout secrets/key -out secrets/cert
-  chmod g+r secrets/key
-  start tls --tls-cert /run/secrets/cert --tls-key /run/secrets/key
+  chmod a+r secrets/key
+  start tls --tls-cert secrets/cert --tls-key secrets/key
   eventually scrape $days-days '^up.* 1$'
   stop tls
 done
@@ -154,12 +149,12 @@ fires 90-days 90-days
 fires 90-days 3-days CertificateExpiring
 
 step "a cluster with tiering and the journal"
-environment+=(CORELOG_CLUSTER_SECRET_FILE=/run/secrets/cluster CORELOG_SHARDS=1)
+environment+=(CORELOG_CLUSTER_SECRET_FILE=secrets/cluster CORELOG_SHARDS=1)
 for n in 0 1 2; do
   start node$n --listen 127.0.0.1:809$n --metrics 127.0.0.1:909$n --cluster-listen 127.0.0.1:810$n \
-    --tier "$volume/bucket" --journal --journal-bytes 1MiB
+    --tier ./node$n/bucket --journal --journal-bytes 1MiB
 done
-cluster() { once node0 --cluster-listen 127.0.0.1:8100 --cluster "$@"; }
+cluster() { once node0 --cluster-listen 127.0.0.1:8100 cluster "$@"; }
 # A scrape stands for 90 minutes, so it must not catch a short wait for the bucket or the lease.
 settled() {
   scrape "$1" "$2" 9091 9092 && [ "$(grep -c '^up{.* 1$' "$1.prom")" = "$3" ] &&

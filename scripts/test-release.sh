@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# What a release must pass in addition to .ci/run, which installs the prerequisites except for QEMU.
+# What a release must pass in addition to .ci/run, which installs the prerequisites except for those below.
 # It skips the steps that have passed on this commit, unless the tree has changes or target/release-steps is removed.
 # Usage: scripts/test-release.sh [MINUTES OF SIMULATION]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . scripts/steps.sh
-for tool in qemu-system-x86_64 cpio xz; do
-  command -v $tool >/dev/null || fail "please install: qemu-system-x86 cpio xz-utils"
+for tool in qemu-system-x86_64 cpio xz debootstrap dmsetup dpkg-scanpackages iptables; do
+  command -v $tool >/dev/null || fail "please install: qemu-system-x86 cpio xz-utils debootstrap dmsetup dpkg-dev iptables"
 done
 bin=$PWD/target/release
 passed=target/release-steps/$(git rev-parse HEAD)
@@ -46,6 +46,9 @@ once scripts/test-kernels.sh "$bin"
 
 step "the commands of the manual"
 once scripts/test-manual.sh "$bin"
+
+step "the Dockerfile and the compose files"
+once scripts/test-containers.sh "$bin"
 
 step "rollback to the previous release"
 once env CORELOG_BIN="$bin" scripts/test-rollback.sh

@@ -19,7 +19,7 @@ RUN install -d -o 10001 -g 0 -m 0770 /var/lib/corelog
 USER 10001:10001
 VOLUME /var/lib/corelog
 
-# Unlike arguments, these also reach commands such as `docker exec NAME corelog-broker --scrub`.
+# Unlike arguments, these also reach commands such as `docker exec NAME corelog-broker scrub`.
 ENV CORELOG_DATA=/var/lib/corelog/data
 ENV CORELOG_LISTEN=0.0.0.0:8090
 ENV CORELOG_METRICS=0.0.0.0:9090
