@@ -3,7 +3,8 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | `cli`, `args` | Command dispatch, flags and output files |
+//! | `cli`, `args` | Command dispatch and flags |
+//! | `output_file` | Output files, and what they must not overwrite |
 //! | `place` | The working directory |
 //! | `content` | Reproducible message contents |
 //! | `run` | Settings and rounds |
@@ -30,6 +31,7 @@ pub mod latency;
 mod live;
 mod machine;
 pub mod micro;
+mod output_file;
 pub mod outstanding;
 mod phases;
 pub mod place;

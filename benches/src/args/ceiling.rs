@@ -12,7 +12,7 @@ pub(crate) struct CeilingArgs {
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
 
-    /// Bytes per measurement, capped at 16,384 requests
+    /// Bytes per measurement, capped at 16,384 requests per ring
     #[arg(long, value_name = "SIZE", default_value = "512M")]
     pub(crate) total: Size,
 
@@ -39,7 +39,7 @@ pub(crate) struct CeilingArgs {
           value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) rounds: u32,
 
-    /// Synced writes per round and sync method
+    /// Synced writes per round and sync method, for at most about 2 s
     #[arg(long, value_name = "N", default_value_t = 500)]
     pub(crate) synced_samples: u32,
 

@@ -23,7 +23,8 @@ pub(crate) struct CompareArgs {
     /// limit such as `value:append.mb_per_s<1000`; repeatable
     ///
     /// A change is in percent of A (`durable.p99>10%`) or in the metric's unit (`durable.p99>+50`),
-    /// and is ignored if it is within the noise. `value:` tests B alone, regardless of noise.
+    /// and does not fail if it is within the noise; the output then says "cannot tell". `value:`
+    /// tests B alone, regardless of noise.
     #[arg(long, value_name = "EXPR")]
     pub(crate) fail_if: Vec<Gate>,
 

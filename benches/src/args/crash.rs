@@ -71,7 +71,7 @@ pub(crate) struct CrashArgs {
           value_parser = clap::value_parser!(u16).range(0..=100))]
     headers: u16,
 
-    /// When an append is acknowledged; appended requires --enforce-fsync
+    /// When an append is acknowledged; appended does not survive a kill
     #[arg(long, value_enum, default_value = "written")]
     ack: Ack,
 

@@ -3,15 +3,23 @@
 
 use std::env;
 
-use clap::Parser;
 use clap::error::{ContextKind, ErrorKind};
+use clap::{CommandFactory, FromArgMatches};
 
-use super::Cli;
+use super::{Cli, Given};
 
 impl Cli {
     /// Parses the command line, or exits with a usage error.
-    pub(crate) fn parse_with_hints() -> Cli {
-        Cli::try_parse().unwrap_or_else(|error| with_hint(&error).unwrap_or(error).exit())
+    pub(crate) fn parse_with_hints() -> (Cli, Given) {
+        Cli::parse_given().unwrap_or_else(|error| with_hint(&error).unwrap_or(error).exit())
+    }
+
+    fn parse_given() -> Result<(Cli, Given), clap::Error> {
+        let mut program = Cli::command();
+        let matches = program.try_get_matches_from_mut(env::args_os())?;
+        let (name, options) = matches.subcommand().expect("a command is required");
+        let command = program.find_subcommand(name).expect("the command was matched");
+        Ok((Cli::from_arg_matches(&matches)?, Given::new(command, options)))
     }
 }
 

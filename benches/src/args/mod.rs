@@ -5,7 +5,9 @@ mod block;
 mod ceiling;
 mod compare;
 mod crash;
+mod effects;
 mod fio;
+mod help;
 mod journal;
 mod log;
 mod output;
@@ -17,11 +19,13 @@ mod units;
 mod verify;
 
 use clap::{Parser, Subcommand};
+use clap_complete::Shell;
 
 pub(crate) use self::block::Block;
 pub(crate) use self::ceiling::CeilingArgs;
 pub(crate) use self::compare::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
 pub(crate) use self::crash::CrashArgs;
+pub(crate) use self::effects::Given;
 pub(crate) use self::output::OutputArgs;
 pub(crate) use self::percentiles::Percentiles;
 pub(crate) use self::place::PlaceArgs;
@@ -33,6 +37,7 @@ use crate::crash::ChildArgs;
 /// Benchmark Corelog against the raw I/O baseline of the same disk, in one run
 #[derive(Debug, Parser)]
 #[command(name = "corelog-bench", version = env!("CORELOG_VERSION"), max_term_width = 100)]
+#[command(after_help = help::PROGRAM)]
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -43,38 +48,61 @@ pub(crate) enum Command {
     /// Append, poll and verify every byte, and compare with raw io_uring on the same disk
     ///
     /// Exit status: 0 success, 1 data mismatch, 2 usage or I/O error, 130 interrupted.
+    #[command(after_help = help::RUN, mut_args = help::only(help::RUN_OPTIONS))]
     Run(Box<RunArgs>),
     /// Measure the raw I/O baseline: throughput by block size and queue depth, and synced writes
+    #[command(after_help = help::CEILING)]
     Ceiling(CeilingArgs),
     /// Repeatedly kill a writer and verify that every acknowledged append survives
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
+    #[command(after_help = help::CRASH, mut_args = help::only(help::CRASH_OPTIONS))]
     Crash(CrashArgs),
-    /// Verify every byte and checksum in the files of `run --keep`, without the engine
+    /// Verify every byte and checksum in the files that --keep left, without the engine
     ///
     /// Exit status: 0 success, 1 missing or different data, 2 usage or I/O error, 130 interrupted.
+    #[command(after_help = help::VERIFY)]
     Verify(VerifyArgs),
     /// The process that `crash` and `run recovery` kill
     #[command(name = APPEND_UNTIL_KILLED, hide = true)]
     AppendUntilKilled(ChildArgs),
     /// Compare two results and separate real changes from noise
     ///
-    /// Exit status: 0 success, 1 a --fail-if condition holds, 2 usage error or a --fail-if metric
-    /// is missing.
+    /// Exit status: 0 success, also if the runs are too noisy to tell; 1 a --fail-if condition
+    /// holds; 2 usage error or a --fail-if metric is missing.
+    #[command(after_help = help::COMPARE)]
     Compare(CompareArgs),
     /// List the micro-benchmark rows that changed between two sets of results
     ///
     /// Exit status: 0 no regression, 1 a row is worse or missing, 2 usage error or no results.
+    #[command(after_help = help::MOVED)]
     Moved(MovedArgs),
     /// Check that this machine and a directory are suitable, and suggest fixes
     ///
     /// Exit status: 0 suitable (possibly with warnings), 1 the engine cannot run here, 2 usage or
     /// I/O error, 130 interrupted.
+    #[command(after_help = help::DOCTOR)]
     Doctor(DoctorArgs),
     /// Render a JSON result as an HTML report
+    #[command(after_help = help::REPORT)]
     Report(ReportArgs),
     /// Print the JSON Schema of a command's --json output
+    #[command(after_help = help::SCHEMA)]
     Schema(SchemaArgs),
+    /// Print a completion script for a shell
+    #[command(after_help = help::COMPLETIONS)]
+    Completions {
+        /// The shell to generate completions for
+        #[arg(value_name = "SHELL")]
+        shell: Shell,
+    },
+    /// Print the manual page for the program or for one command
+    #[command(after_help = help::MAN)]
+    Man {
+        /// The command, such as `run`
+        #[arg(value_name = "COMMAND")]
+        command: Option<String>,
+    },
 }
 
 /// The name of the hidden command.

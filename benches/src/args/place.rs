@@ -16,7 +16,7 @@ pub(crate) struct PlaceArgs {
     #[arg(long)]
     pub(crate) keep: bool,
 
-    /// Print only errors; output files are still written
+    /// Print only errors and ineffective options
     #[arg(short, long)]
     pub(crate) quiet: bool,
 

@@ -55,8 +55,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(crate) partitions: Option<u32>,
 
-    /// Total bytes to append over all rounds; K, M, G are powers of 1000 and KiB, MiB, GiB powers
-    /// of 1024 [default: 4500M; without --rounds, less on a slow or small disk]
+    /// Total bytes to append over all rounds [default: up to 4500M]
+    ///
+    /// K, M, G are powers of 1000 and KiB, MiB, GiB powers of 1024. Without --rounds, the default
+    /// is less on a slow or small disk.
     #[arg(long, value_name = "SIZE", conflicts_with = "duration")]
     pub(crate) total: Option<Size>,
 
@@ -68,9 +70,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "TIME", default_value = "0s")]
     pub(crate) warm_up: Time,
 
-    /// Send at a fixed rate per second, in bytes (200MB/s), bits (1Gbit/s) or messages
-    /// (50000msg/s). This is an open loop: latency is measured from the scheduled start [default:
-    /// closed loop, as fast as appends are acknowledged]
+    /// Send at a fixed rate, such as 200MB/s, 1Gbit/s or 50000msg/s
+    ///
+    /// This is an open loop: latency is measured from the scheduled start. The default is a closed
+    /// loop, which sends as fast as appends are acknowledged.
     #[arg(long, value_name = "RATE")]
     pub(crate) rate: Option<Rate>,
 
@@ -144,7 +147,8 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "SIZE", default_value = "2MiB")]
     pub(crate) poll_size: Size,
 
-    /// Durable appends per round, and raw synced writes per sync method; 0 skips both
+    /// Durable appends per round, and raw synced writes per sync method, each for at most about
+    /// 1 s; 0 skips both
     #[arg(long, value_name = "N", default_value_t = 300)]
     pub(crate) durable_samples: u32,
 
@@ -217,6 +221,11 @@ impl RunArgs {
         let producers = self.producers.unwrap_or(workload.producers);
         let is_default = self.total.is_none() && self.rounds.is_none() && self.duration.is_none();
         let rounds = if self.duration.is_some() { 1 } else { ROUNDS };
+        let mut log = self.log.options();
+        if workload.steps.contains(&Step::Opening) {
+            // The check after the kill would report deleted data as lost.
+            (log.max_topic_size, log.message_expiry) = (None, None);
+        }
         let settings = Settings {
             preset: self.preset,
             runtime: self.runtime,
@@ -232,7 +241,7 @@ impl RunArgs {
             skew: self.skew.unwrap_or(0.0),
             sizes: self.sizes()?,
             ack: self.ack,
-            log: self.log.options(),
+            log,
             journal: self.journal.options(),
             rate: self.rate,
             arrivals: self.arrivals,

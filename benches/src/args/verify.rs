@@ -6,11 +6,11 @@ use clap::Args;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct VerifyArgs {
-    /// The --dir of a run with --keep
+    /// The --dir of `run --keep` or `crash --keep`
     #[arg(value_name = "DIR")]
     pub(crate) dir: PathBuf,
 
-    /// Print only errors; output files are still written
+    /// Print only errors and ineffective options
     #[arg(short, long)]
     pub(crate) quiet: bool,
 

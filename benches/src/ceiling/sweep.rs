@@ -53,7 +53,7 @@ pub(crate) struct Cell {
 }
 
 /// Bytes that one measurement of this shape moves.
-fn bytes_of(shape: Shape, total: u64) -> u64 {
+pub(crate) fn bytes_of(shape: Shape, total: u64) -> u64 {
     total.min(REQUESTS_MAX * shape.block as u64 * shape.rings as u64)
 }
 

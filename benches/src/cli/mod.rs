@@ -1,31 +1,34 @@
 //! Command dispatch: selects the measurement and its directory, and sets the exit status.
 
+mod about;
 mod offline;
 mod outputs;
 mod wrap;
 
 use std::error::Error;
 use std::process::ExitCode;
+use std::slice;
 use std::thread;
 use std::time::SystemTime;
 
 use corelog::Limits;
 use corelog::machine::{Resources, Runtime, raise_soft_limits};
+use serde_json::json;
 
 use crate::account;
 use crate::args::{
-    Block, CeilingArgs, Cli, Command, CrashArgs, OutputArgs, Percentiles, PlaceArgs, RunArgs,
-    VerifyArgs,
+    Block, CeilingArgs, Cli, Command, CrashArgs, Given, OutputArgs, Percentiles, PlaceArgs,
+    RunArgs, VerifyArgs,
 };
 use crate::ceiling::{Ceiling, CeilingError, Step, sweep};
-use crate::cli::outputs::{Outputs, notify, notify_unwrapped, print};
+use crate::cli::outputs::{Outputs, notify, notify_unwrapped, notify_warnings, print};
 use crate::crash;
 use crate::interrupt::{Interrupt, Slow};
 use crate::live::Live;
 use crate::machine::{Load, Machine, Mount};
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
-use crate::report::{Report, warnings};
+use crate::report::{Report, ended_name, warnings};
 use crate::run::kept::{Checked, Kept};
 use crate::run::preset::Preset;
 use crate::run::series::Row;
@@ -45,23 +48,26 @@ const NOTHING: &str = "interrupted before anything was measured";
 
 /// Runs what the command line asks for.
 pub fn main() -> ExitCode {
-    let done = match Cli::parse_with_hints().command {
+    let (cli, given) = Cli::parse_with_hints();
+    let done = match cli.command {
         Command::Run(args) => match args.preset {
-            Preset::Sweep => run_series::<run::sweep::Point>(&args),
-            Preset::Scale => run_series::<run::scale::Point>(&args),
-            _ => run_engine(&args),
+            Preset::Sweep => run_series::<run::sweep::Point>(&args, &given),
+            Preset::Scale => run_series::<run::scale::Point>(&args, &given),
+            _ => run_engine(&args, &given),
         },
-        Command::Ceiling(args) => measure_ceiling(&args),
-        Command::Crash(args) => kill_processes(&args),
-        Command::Verify(args) => verify_kept(&args),
+        Command::Ceiling(args) => measure_ceiling(&args, &given),
+        Command::Crash(args) => kill_processes(&args, &given),
+        Command::Verify(args) => verify_kept(&args, &given),
         Command::AppendUntilKilled(args) => {
             crash::append_until_killed(&args).map(|()| ExitCode::SUCCESS).map_err(Into::into)
         }
         Command::Compare(args) => offline::compare(&args),
-        Command::Moved(args) => offline::moved(&args),
+        Command::Moved(args) => offline::moved(&args, &given),
         Command::Doctor(args) => offline::doctor(&args),
         Command::Report(args) => offline::report(&args),
-        Command::Schema(args) => offline::schema(&args),
+        Command::Schema(args) => about::schema(&args),
+        Command::Completions { shell } => about::completions(shell),
+        Command::Man { command } => about::man(command.as_deref()),
     };
     match done {
         Ok(code) => code,
@@ -82,17 +88,18 @@ fn exit_code(error: &(dyn Error + 'static)) -> u8 {
     }
 }
 
-fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
+fn run_engine(args: &RunArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let mut settings = args.settings(cpus)?;
     warn_of_blocks(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
-    fit_machine(settings.runtime, settings.shards, args.place.quiet || outputs.json_to_stdout());
+    let outputs = Outputs::check(&args.place, &args.output)?;
+    let quiet = outputs.is_quiet();
+    notify_warnings(given.of_run(args, slice::from_ref(&settings), quiet));
+    fit_machine(settings.runtime, settings.shards, quiet);
     account::arm();
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
-    let quiet = args.place.quiet || outputs.json_to_stdout();
     let mut place = take_place(&args.place)?;
     let machine = Machine { load: Load::sample(), ..Machine::look(place.path()) };
     let fitted = run::fit_to_disk(&mut settings, &place, &interrupt)?;
@@ -119,16 +126,21 @@ fn run_engine(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
 }
 
 /// Runs a preset that consists of several runs.
-fn run_series<R: Row>(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
+fn run_series<R: Row>(args: &RunArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
     if args.place.keep || args.output.hdr.is_some() || args.output.csv.is_some() {
         let name = args.preset.name();
-        return Err(format!("the {name} preset does not support --keep, --hdr or --csv").into());
+        return Err(format!(
+            "the {name} preset does not support --keep, --hdr or --csv; use them with another \
+             preset, which makes a single run"
+        )
+        .into());
     }
     let mut grid = R::runs(args, thread::available_parallelism().map_or(1, usize::from))?;
     warn_of_blocks(&args.place, [&args.ceiling_block]);
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(args.place.json.as_deref(), &args.output)?;
-    let quiet = args.place.quiet || outputs.json_to_stdout();
+    let outputs = Outputs::check(&args.place, &args.output)?;
+    let quiet = outputs.is_quiet();
+    notify_warnings(given.of_run(args, &grid, quiet));
     let say = |line: &str| if quiet { Ok(()) } else { print(|out| writeln!(out, "{line}")) };
     fit_machine(args.runtime, grid[grid.len() - 1].shards, quiet);
     account::arm();
@@ -144,15 +156,12 @@ fn run_series<R: Row>(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
             let (started, live) = (SystemTime::now(), Live::default());
             let ran = run::run(&Corelog, settings, &place, &interrupt, &live, &mut |_, _, _| ());
             let mut outcome = with_evidence(ran, &mut place)?;
-            if outcome.ended == Ended::Interrupted {
-                return Ok(outcome.ended);
-            }
             outcome.notes.extend(fitted);
             if quiet {
                 report_unmeasured(&outcome);
             }
             let row = R::new(settings, &outcome);
-            say(&row.to_string())?;
+            let line = row.to_string();
             let percentiles = Percentiles::default();
             let report = Report { settings, machine, outcome: &outcome, started, percentiles };
             let mut point = serde_json::to_value(row)?;
@@ -160,11 +169,19 @@ fn run_series<R: Row>(args: &RunArgs) -> Result<ExitCode, Box<dyn Error>> {
                 point[key] = value;
             }
             points.push(point);
+            if outcome.ended == Ended::Interrupted {
+                return Ok(outcome.ended);
+            }
+            say(&line)?;
         }
         Ok(Ended::Complete)
     };
     // The rows that were printed need their warnings even if a later run fails.
     let ended = run_all();
+    if let Ok(ended) = ended {
+        let series = json!({"ended": ended_name(ended), "planned_rows": grid.len()});
+        points.iter_mut().for_each(|point| point["series"] = series.clone());
+    }
     let warnings = warnings::of_series(&points);
     if !warnings.is_empty() {
         say(&format!("\n{}", warnings.join("\n")))?;
@@ -213,16 +230,17 @@ fn fit_machine(runtime: Runtime, shards: u16, quiet: bool) {
     }
 }
 
-fn kill_processes(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
+fn kill_processes(args: &CrashArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
     let cpus = thread::available_parallelism().map_or(1, usize::from);
     let settings = args.settings(cpus)?;
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(args.place.json.as_deref(), &OutputArgs::default())?;
-    fit_machine(settings.runtime, settings.shards, args.place.quiet || outputs.json_to_stdout());
+    let outputs = Outputs::check(&args.place, &OutputArgs::default())?;
+    notify_warnings(given.of_crash(&settings));
+    fit_machine(settings.runtime, settings.shards, outputs.is_quiet());
     // Longer than the place, whose files go at its end.
     let _slow = when_slow(&interrupt);
     let mut place = take_place(&args.place)?;
-    let quiet = args.place.quiet || outputs.json_to_stdout();
+    let quiet = outputs.is_quiet();
     let progress = Progress::new("process", args.lives, quiet);
     let mut note = |number: u32| progress.begin(number);
     let ran = crash::run(&settings, args.lives, args.batches, &place, &interrupt, &mut note);
@@ -236,15 +254,27 @@ fn kill_processes(args: &CrashArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(after(outcome.ended))
 }
 
-fn verify_kept(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Error>> {
+fn verify_kept(args: &VerifyArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(args.json.as_deref(), &OutputArgs::default())?;
+    let VerifyArgs { dir, quiet, json, .. } = args.clone();
+    let place = PlaceArgs { dir: Some(dir), keep: true, quiet, json };
+    let outputs = Outputs::check(&place, &OutputArgs::default())?;
     let place = Place::revisit(&args.dir)?;
     let kept = Kept::load_all(&place)?;
-    if kept.is_empty() {
-        return Err(format!("{} contains no complete round", place.path().display()).into());
+    let Some(last) = kept.last() else {
+        return Err(format!(
+            "{} contains no complete round of appends; pass the --dir of `crash --keep`, or of \
+             `run --keep` with a preset other than fsync",
+            place.path().display()
+        )
+        .into());
+    };
+    notify_warnings(given.of_verify(args, last.sent.partitions()));
+    let next = last.round.saturating_add(1);
+    if place.round_dir(next).exists() {
+        notify_warnings([format!("round {next} is incomplete and cannot be verified")]);
     }
-    let quiet = args.quiet || outputs.json_to_stdout();
+    let quiet = outputs.is_quiet();
     let live = Live::default();
     let progress = Progress::new("round", kept.len() as u32, quiet).with_speed_of(&live);
     let mut checked = Checked::nothing();
@@ -265,17 +295,18 @@ fn verify_kept(args: &VerifyArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(after(checked.ended))
 }
 
-fn measure_ceiling(args: &CeilingArgs) -> Result<ExitCode, Box<dyn Error>> {
+fn measure_ceiling(args: &CeilingArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
     args.check()?;
     warn_of_blocks(&args.place, args.blocks.iter().chain(&args.synced_blocks));
     let interrupt = Interrupt::on_signals()?;
-    let outputs = Outputs::check(args.place.json.as_deref(), &OutputArgs::default())?;
+    let outputs = Outputs::check(&args.place, &OutputArgs::default())?;
+    notify_warnings(given.of_ceiling(args));
     let place = take_place(&args.place)?;
     place.need_space(sweep::space_needed(args), Some("--total"))?;
     let machine = Machine::look(place.path());
     let live = Live::default();
     let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt).telling(&live);
-    let quiet = args.place.quiet || outputs.json_to_stdout();
+    let quiet = outputs.is_quiet();
     let progress = Progress::new("round", args.rounds, quiet).with_speed_of(&live);
     let measured = sweep::measure(&ceiling, args, &mut |number| progress.begin(number));
     drop(progress);
@@ -290,9 +321,13 @@ fn measure_ceiling(args: &CeilingArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(after(sweep.ended))
 }
 
+/// The exit status. An interruption is reported even with `--quiet`.
 fn after(ended: Ended) -> ExitCode {
     match ended {
-        Ended::Interrupted => ExitCode::from(EXIT_STOPPED),
+        Ended::Interrupted => {
+            notify("interrupted, so any results are partial");
+            ExitCode::from(EXIT_STOPPED)
+        }
         Ended::Complete | Ended::TimeLimit => ExitCode::SUCCESS,
     }
 }

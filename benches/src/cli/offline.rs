@@ -7,13 +7,14 @@ use std::process::ExitCode;
 
 use serde_json::Value;
 
-use crate::args::{CompareArgs, DoctorArgs, Files, MovedArgs, ReportArgs, SchemaArgs};
+use crate::args::{CompareArgs, DoctorArgs, Files, Given, MovedArgs, ReportArgs};
 use crate::cli::outputs::{
-    check_schema, notify, notify_unwrapped, parse_json, print, print_json, read_json, write,
+    check_schema, notify_unwrapped, notify_warnings, parse_json, print, print_json, read_json,
 };
-use crate::compare::{self, Side};
+use crate::compare::{self, Held, Side};
 use crate::doctor;
 use crate::interrupt::Interrupt;
+use crate::output_file;
 use crate::place::Place;
 use crate::report::{html, summarised};
 use crate::run_error::RunError;
@@ -23,6 +24,7 @@ const EXIT_HOLDS: u8 = 1;
 
 /// `compare`.
 pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
+    check_inputs(args.a.0.iter().chain(&args.b.0))?;
     let (a, b) = (side(&args.a)?, side(&args.b)?);
     let mut comparison = compare::compare(&a, &b, args.confidence);
     if comparison.rows.is_empty() {
@@ -30,11 +32,12 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     }
     let mut held = Vec::new();
     for gate in &args.fail_if {
-        held.extend(gate.judge(&comparison)?);
-        if let Some(warning) = gate.warning() {
-            notify(format_args!("warning: {warning}"));
-            comparison.warnings.extend(args.json.then_some(warning));
-        }
+        let judged = gate.judge(&comparison)?;
+        let warnings: Vec<_> =
+            gate.warning().into_iter().chain(judged.iter().filter_map(Held::warning)).collect();
+        notify_warnings(&warnings);
+        comparison.warnings.extend(warnings.into_iter().filter(|_| args.json));
+        held.extend(judged);
     }
     match args.json {
         true => print_json(&comparison.to_json(&held))?,
@@ -44,13 +47,17 @@ pub(crate) fn compare(args: &CompareArgs) -> Result<ExitCode, Box<dyn Error>> {
     Ok(if fails { ExitCode::from(EXIT_HOLDS) } else { ExitCode::SUCCESS })
 }
 
+/// Refuses to print into an input.
+fn check_inputs<'a>(inputs: impl Iterator<Item = &'a PathBuf>) -> Result<(), String> {
+    output_file::check(&[], &inputs.map(PathBuf::as_path).collect::<Vec<_>>(), None)
+}
+
 fn side(Files(paths): &Files) -> Result<Side, String> {
     let runs = paths
         .iter()
         .map(|path| check_run(path, parse_json(path)?))
         .collect::<Result<Vec<_>, _>>()?;
-    let names: Vec<String> = paths.iter().map(|path| path.display().to_string()).collect();
-    Ok(Side { name: names.join(", "), runs })
+    Ok(Side { names: paths.iter().map(|path| path.display().to_string()).collect(), runs })
 }
 
 /// Accepts only a result of `run`. That of another command would look like a run without figures.
@@ -63,13 +70,15 @@ fn check_run(path: &Path, json: Value) -> Result<Value, String> {
 }
 
 /// `moved`.
-pub(crate) fn moved(args: &MovedArgs) -> Result<ExitCode, Box<dyn Error>> {
+pub(crate) fn moved(args: &MovedArgs, given: &Given) -> Result<ExitCode, Box<dyn Error>> {
     let read = |files: &Files| -> Result<Vec<Value>, String> {
         let paths = json_files(files)?;
+        check_inputs(paths.iter())?;
         paths.iter().map(|path| read_json(path)).collect()
     };
     let (a, b) = (read(&args.a)?, read(&args.b)?);
     let moved = compare::moved(&a, &b, args.confidence, args.least / 100.0)?;
+    notify_warnings(given.of_moved(args).iter().chain(&moved.warnings));
     match args.json {
         true => print_json(&moved.to_json())?,
         false => print(|out| moved.print(out))?,
@@ -133,12 +142,10 @@ pub(crate) fn report(args: &ReportArgs) -> Result<ExitCode, Box<dyn Error>> {
         }
         json => html::page(&check_run(&args.result, json)?),
     };
-    write(&args.html, |out| out.write_all(page.as_bytes()))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// `schema`.
-pub(crate) fn schema(args: &SchemaArgs) -> Result<ExitCode, Box<dyn Error>> {
-    print_json(&args.of.schema())?;
+    output_file::check(&[&args.html], &[&args.result], None)?;
+    if args.html.as_os_str() == "-" {
+        notify_warnings(["--html: this writes a file named -; use /dev/stdout to print the page"]);
+    }
+    output_file::write(&args.html, |out| out.write_all(page.as_bytes()))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -2,15 +2,16 @@
 //! after it.
 
 use std::fmt::Display;
-use std::fs::{self, File};
-use std::io::{self, BufWriter, Write};
+use std::fs;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, fstat};
 use serde_json::Value;
 
 use super::wrap::wrap;
-use crate::args::OutputArgs;
+use crate::args::{OutputArgs, PlaceArgs};
+use crate::output_file::{self, is_stdout, write};
 use crate::report::{Report, html};
 use crate::run::preset::Preset;
 
@@ -24,32 +25,41 @@ pub(crate) struct Outputs {
     hdr: Option<PathBuf>,
     csv: Option<PathBuf>,
     html: Option<PathBuf>,
+    is_quiet: bool,
 }
 
 impl Outputs {
-    /// Makes sure that they can be written: said before the run, not after it.
-    pub(crate) fn check(json: Option<&Path>, others: &OutputArgs) -> Result<Outputs, String> {
+    /// Checks before the run that the files can be written, and that they harm nothing.
+    pub(crate) fn check(place: &PlaceArgs, others: &OutputArgs) -> Result<Outputs, String> {
         let OutputArgs { hdr, csv, html } = others.clone();
-        let outputs = Outputs { json: json.map(Path::to_owned), hdr, csv, html };
-        let files = [&outputs.hdr, &outputs.csv, &outputs.html];
+        let mut outputs = Outputs { json: place.json.clone(), hdr, csv, html, is_quiet: false };
+        let files = [&outputs.hdr, &outputs.csv, &outputs.html].map(|path| path.as_deref());
         if files.into_iter().flatten().any(|path| path.as_os_str() == STDOUT) {
             return Err("only --json can write to standard output (-)".to_owned());
         }
-        let json = outputs.json.as_ref().filter(|_| !outputs.json_to_stdout());
-        let mut all: Vec<&PathBuf> = json.into_iter().chain(files.into_iter().flatten()).collect();
-        all.iter().try_for_each(|path| probe(path).map_err(|error| cannot_write(path, &error)))?;
-        all.sort();
-        match all.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Err(format!(
-                "two outputs cannot both go to {}; use different files",
-                pair[0].display()
+        let json = outputs.json.as_deref().filter(|_| !outputs.json_to_stdout());
+        let all: Vec<&Path> = json.into_iter().chain(files.into_iter().flatten()).collect();
+        output_file::check(&all, &[], place.dir.as_deref())?;
+        let redirected = all.iter().find(|path| is_stdout(path)).map(|path| path.display());
+        match &redirected {
+            Some(path) if outputs.json_to_stdout() => {
+                return Err(format!("two outputs cannot both go to {path}; use different files"));
+            }
+            Some(path) if !place.quiet => notify(format_args!(
+                "warning: standard output also goes to {path}, so the text report is omitted"
             )),
-            None => Ok(outputs),
+            _ => {}
         }
+        outputs.is_quiet = place.quiet || outputs.json_to_stdout() || redirected.is_some();
+        Ok(outputs)
     }
 
-    /// Whether stdout is the JSON's: then nothing else may be printed there.
-    pub(crate) fn json_to_stdout(&self) -> bool {
+    /// Whether the text report is omitted: on request, or because standard output is taken.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.is_quiet
+    }
+
+    fn json_to_stdout(&self) -> bool {
         self.json.as_ref().is_some_and(|path| path.as_os_str() == STDOUT)
     }
 
@@ -87,14 +97,6 @@ impl Outputs {
     }
 }
 
-/// Checks that `path` can be written. It leaves no empty file, in case the run fails or is killed.
-fn probe(path: &Path) -> io::Result<()> {
-    match File::create_new(path) {
-        Ok(_) => fs::remove_file(path),
-        Err(_) => File::options().append(true).create(true).open(path).map(drop),
-    }
-}
-
 /// Prints text to standard output, with long lines wrapped.
 pub(crate) fn print(render: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
     let mut text = Vec::new();
@@ -107,7 +109,7 @@ pub(crate) fn print_json(value: &Value) -> io::Result<()> {
 }
 
 /// A reader that has gone away is not an error.
-fn to_stdout(text: &str) -> io::Result<()> {
+pub(super) fn to_stdout(text: &str) -> io::Result<()> {
     match io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         Err(error) if error.raw_os_error() == Some(libc::EIO) && stdout_is_device() => Ok(()),
@@ -127,20 +129,13 @@ pub(crate) fn notify(message: impl Display) {
 
 /// Like `notify`, but on one line, so that scripts and log searches get a whole error or path.
 pub(crate) fn notify_unwrapped(message: impl Display) {
+    let message = message.to_string().replace(char::is_control, "\u{fffd}");
     let _ = writeln!(io::stderr(), "corelog-bench: {message}");
 }
 
-/// Writes a whole file.
-pub(crate) fn write(
-    path: &Path,
-    tell: impl FnOnce(&mut dyn Write) -> io::Result<()>,
-) -> Result<(), String> {
-    let written = File::create(path).and_then(|file| {
-        let mut out = BufWriter::new(file);
-        tell(&mut out)?;
-        out.flush()
-    });
-    written.map_err(|error| cannot_write(path, &error))
+/// Writes each warning to standard error.
+pub(crate) fn notify_warnings(warnings: impl IntoIterator<Item = impl Display>) {
+    warnings.into_iter().for_each(|warning| notify(format_args!("warning: {warning}")));
 }
 
 /// Reads a result that was written by `--json` and has a schema.
@@ -174,10 +169,6 @@ pub(crate) fn check_schema(path: &Path, value: Value) -> Result<Value, String> {
     }
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> String {
-    format!("cannot write {}: {error}", path.display())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,17 +178,18 @@ mod tests {
         let place = crate::place::tests::test_dir("outputs");
         let path = |name: &str| Some(place.path().join(name));
         let with = |csv, html| OutputArgs { csv, html, ..OutputArgs::default() };
-        let fit = Outputs::check(path("a").as_deref(), &with(path("b"), path("c"))).unwrap();
-        assert!(!fit.json_to_stdout());
-        let stdout = Outputs::check(Some(Path::new("-")), &with(None, None)).unwrap();
-        assert!(stdout.json_to_stdout());
+        let check = |json, others: &OutputArgs| {
+            Outputs::check(&PlaceArgs { dir: None, keep: false, quiet: false, json }, others)
+        };
+        assert!(!check(path("a"), &with(path("b"), path("c"))).unwrap().is_quiet());
+        assert!(check(Some("-".into()), &with(None, None)).unwrap().is_quiet());
         for (json, others, word) in [
             (path("a"), with(path("b"), path("a")), "both go to"),
             (path("none/a"), with(None, None), "cannot write"),
             (None, with(path("none/a"), None), "cannot write"),
             (None, with(Some("-".into()), None), "only --json"),
         ] {
-            let error = Outputs::check(json.as_deref(), &others).unwrap_err();
+            let error = check(json, &others).unwrap_err();
             assert!(error.contains(word), "{error}");
         }
         for name in ["a", "b", "c"] {

@@ -97,8 +97,20 @@ pub(crate) struct Held {
     pub(crate) expression: String,
     pub(crate) key: String,
     pub(crate) holds: bool,
+    /// The condition does not hold, but the interval does not rule it out.
+    pub(crate) inconclusive: bool,
     /// In words.
     pub(crate) why: String,
+}
+
+impl Held {
+    /// A warning if the runs were too noisy to decide the condition.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let Held { expression, key, .. } = self;
+        self.inconclusive.then(|| {
+            format!("cannot tell whether '{expression}' holds: {key} is too noisy, so it passes")
+        })
+    }
 }
 
 /// A condition that cannot be decided.
@@ -149,8 +161,13 @@ impl Gate {
             let key = &row.key;
             Undecided(format!("--fail-if {}: the {side} result has no {key}", self.text))
         };
-        let held =
-            |holds, why| Held { expression: self.text.clone(), key: row.key.clone(), holds, why };
+        let held = |holds, why| Held {
+            expression: self.text.clone(),
+            key: row.key.clone(),
+            holds,
+            inconclusive: false,
+            why,
+        };
         if self.quantity == Quantity::Value {
             let b = row.b.ok_or_else(missing)?;
             return Ok(held(self.operator.holds(b, self.limit), format!("B is {}", row.format(b))));
@@ -168,6 +185,12 @@ impl Gate {
         let is_beyond = self.operator.holds(change, self.limit);
         // Where there is an interval, a change that may be none is not one.
         let is_noise = row.interval.is_some_and(|(low, high)| low <= 1.0 && 1.0 <= high);
+        let holds = is_beyond && !is_noise;
+        let reaches_limit = |ratio: f64| {
+            self.operator.holds((ratio - 1.0) * if is_percent { 100.0 } else { a }, self.limit)
+        };
+        let inconclusive = !holds
+            && row.interval.is_some_and(|(low, high)| reaches_limit(low) || reaches_limit(high));
         let change = match is_percent {
             true => format!("{change:+.1} %"),
             false => format!("{}{}", if change < 0.0 { "" } else { "+" }, row.format(change)),
@@ -175,8 +198,9 @@ impl Gate {
         let why = match (is_beyond, is_noise, row.interval) {
             (true, true, _) => format!("{change}, which is within the noise"),
             (_, _, None) => format!("{change}, without an interval"),
+            _ if inconclusive => format!("{change}, but the interval reaches the limit"),
             _ => change,
         };
-        Ok(held(is_beyond && !is_noise, why))
+        Ok(Held { inconclusive, ..held(holds, why) })
     }
 }

@@ -10,10 +10,13 @@ mod moved;
 mod rows;
 mod text;
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::{Value, json};
 
 use crate::account::STEADY_LAPS;
 use crate::report::SCHEMA;
+use crate::report::warnings::{is_interrupted, of_run};
 use crate::stats::including;
 use crate::stats::shift::shift;
 use crate::units::{figure, percent, time};
@@ -25,13 +28,22 @@ pub(crate) use moved::moved;
 /// Results of a side from which the runs themselves are the repeats.
 const RUNS_MIN: usize = 4;
 
+/// "No difference" needs an interval that rules out any larger change than this share.
+const MARGIN: f64 = 0.1;
+
 /// One side of a comparison: a result, or several of the same thing.
 #[derive(Debug)]
 pub(crate) struct Side {
-    /// The file or files, for people.
-    pub(crate) name: String,
+    /// The file of each run.
+    pub(crate) names: Vec<String>,
     /// At least one.
     pub(crate) runs: Vec<Value>,
+}
+
+impl Side {
+    fn name(&self) -> String {
+        self.names.join(", ")
+    }
 }
 
 /// What became of a figure.
@@ -39,8 +51,10 @@ pub(crate) struct Side {
 pub(crate) enum Verdict {
     Better,
     Worse,
-    /// The interval of the change holds "none".
+    /// The interval allows no change, and rules out a large one.
     NoDifference,
+    /// The interval allows both no change and a large one.
+    Noisy,
     /// Too few repeats for an interval.
     NotKnown,
 }
@@ -51,8 +65,14 @@ impl Verdict {
             Verdict::Better => "better",
             Verdict::Worse => "worse",
             Verdict::NoDifference => "no difference",
+            Verdict::Noisy => "cannot tell",
             Verdict::NotKnown => "not known",
         }
+    }
+
+    /// The schema has no value for noise, so the key `noisy` marks it.
+    fn json_word(self) -> &'static str {
+        if self == Verdict::Noisy { Verdict::NotKnown.word() } else { self.word() }
     }
 }
 
@@ -117,7 +137,7 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
         let interval = found.and_then(|found| found.interval);
         let ratio = of_a.value.zip(of_b.value).map(|(a, b)| b / a);
         let interval = interval.zip(ratio).map(|(interval, ratio)| including(interval, ratio));
-        let verdict = verdict(interval, figure.lower_is_better);
+        let verdict = verdict(interval, figure.lower_is_better, MARGIN);
         rows.push(Row { key: figure.key, a: of_a.value, b: of_b.value, interval, verdict });
     }
     if !edited.is_empty() {
@@ -129,22 +149,30 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
         if side.runs.iter().any(|run| run["program"]["optimised"] == json!(false)) {
             warnings.push(format!(
                 "{} comes from an unoptimised build: use a release build",
-                side.name
+                side.name()
             ));
         }
-        if side.runs.iter().any(|run| run["ended"] == json!("interrupted")) {
-            warnings.push(format!("{} comes from an interrupted run", side.name));
+        for (name, _) in side.names.iter().zip(&side.runs).filter(|(_, run)| is_interrupted(run)) {
+            warnings.push(format!("{name} comes from an interrupted run, so it is partial"));
         }
         warnings.extend(journal_warning(side));
     }
+    warnings.extend(stored_warnings([a, b]));
     let repeats = if are_runs { "runs" } else { "rounds" };
     if rows.iter().all(|row| row.interval.is_none()) {
         let more = if are_runs { "pass more results" } else { "measure with more --rounds" };
         warnings.push(format!("too few {repeats} for intervals: {more}, or lower --confidence"));
     }
+    if rows.iter().any(|row| row.verdict == Verdict::Noisy) {
+        warnings.push(format!(
+            "some rows are too noisy to tell a change of {:.0} % from none: measure more or longer \
+             {repeats} on an idle machine",
+            MARGIN * 100.0
+        ));
+    }
     Comparison {
-        a: a.name.clone(),
-        b: b.name.clone(),
+        a: a.name(),
+        b: b.name(),
         confidence,
         repeats,
         rows,
@@ -153,10 +181,30 @@ pub(crate) fn compare(a: &Side, b: &Side, confidence: f64) -> Comparison {
     }
 }
 
-fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool) -> Verdict {
+/// The warnings that the runs recorded. Each appears once, after the files that contain it.
+fn stored_warnings(sides: [&Side; 2]) -> Vec<String> {
+    let mut files: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for (name, run) in sides.into_iter().flat_map(|side| side.names.iter().zip(&side.runs)) {
+        for warning in of_run(run) {
+            files.entry(warning).or_default().insert(name);
+        }
+    }
+    let line = |(warning, names): (&str, BTreeSet<&str>)| {
+        format!("{}: {warning}", Vec::from_iter(names).join(", ")).replace(char::is_control, " ")
+    };
+    files.into_iter().map(line).collect()
+}
+
+/// Whether the interval of a ratio rules out a change of more than the share `margin`.
+fn is_within((low, high): (f64, f64), margin: f64) -> bool {
+    1.0 - margin <= low && high <= 1.0 + margin
+}
+
+fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool, margin: f64) -> Verdict {
     let Some((low, high)) = interval else { return Verdict::NotKnown };
     match (low > 1.0, high < 1.0) {
-        (false, false) => Verdict::NoDifference,
+        (false, false) if is_within((low, high), margin) => Verdict::NoDifference,
+        (false, false) => Verdict::Noisy,
         (is_more, _) if is_more != lower_is_better => Verdict::Better,
         _ => Verdict::Worse,
     }
@@ -166,7 +214,7 @@ fn verdict(interval: Option<(f64, f64)>, lower_is_better: bool) -> Verdict {
 fn journal_warning(side: &Side) -> Option<String> {
     let journaled = side.runs.iter().filter(|run| run["settings"]["journal"] == true).count();
     if (1..side.runs.len()).contains(&journaled) {
-        return Some(format!("{} mixes runs with and without --journal", side.name));
+        return Some(format!("{} mixes runs with and without --journal", side.name()));
     }
     let is_short = |phase: &Value| {
         let journal = &phase["usage"]["journal"];
@@ -174,7 +222,10 @@ fn journal_warning(side: &Side) -> Option<String> {
     };
     let mut phases = side.runs.iter().flat_map(|run| [&run["append"], &run["durable_spread"]]);
     phases.any(is_short).then(|| {
-        format!("{} made fewer than {STEADY_LAPS} laps of the journal, which favours it", side.name)
+        format!(
+            "{} made fewer than {STEADY_LAPS} laps of the journal, which favours it",
+            side.name()
+        )
     })
 }
 
@@ -206,7 +257,8 @@ impl Comparison {
                 "interval_percent": row
                     .interval
                     .map(|(low, high)| [(low - 1.0) * 100.0, (high - 1.0) * 100.0]),
-                "verdict": row.verdict.word(),
+                "verdict": row.verdict.json_word(),
+                "noisy": row.verdict == Verdict::Noisy,
             })
         };
         json!({

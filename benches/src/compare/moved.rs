@@ -5,13 +5,13 @@
 //! belong together; [`shift`] bounds the change without pairing them.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use serde_json::{Value, json};
 
 use super::environment::{self, Difference};
-use super::{Verdict, verdict};
+use super::{MARGIN, Verdict, is_within, verdict};
 use crate::report::SCHEMA;
 use crate::stats::shift::shift;
 use crate::stats::{including, median};
@@ -54,6 +54,8 @@ pub(crate) struct Moved {
     confidence: f64,
     /// Changes below this share are none, however sure they are.
     least: f64,
+    /// About inputs that were not used.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// Compares the results of benchmarks, each side a document a benchmark; the error says what is no
@@ -64,7 +66,8 @@ pub(crate) fn moved(
     confidence: f64,
     least: f64,
 ) -> Result<Moved, String> {
-    let (of_a, of_b) = (rows(a)?, rows(b)?);
+    let mut warnings = Vec::new();
+    let (of_a, of_b) = (rows("A", a, &mut warnings)?, rows("B", b, &mut warnings)?);
     let mut names: Vec<&String> = of_a.keys().chain(of_b.keys()).collect();
     names.sort();
     names.dedup();
@@ -74,6 +77,7 @@ pub(crate) fn moved(
         differences: environment::differences(a, b),
         confidence,
         least,
+        warnings,
     })
 }
 
@@ -91,8 +95,12 @@ fn compare(
     let change = found.map(|found| found.ratio);
     let is_small = change.is_some_and(|change| (change - 1.0).abs() < least);
     let (before, after) = (middle(a), middle(b));
+    let margin = MARGIN.max(least);
     let verdict = match both {
-        Some(_) if is_small && interval.is_some() => Verdict::NoDifference,
+        Some(_) if is_small && interval.is_some() => {
+            let is_narrow = interval.is_some_and(|interval| is_within(interval, margin));
+            if is_narrow { Verdict::NoDifference } else { Verdict::Noisy }
+        }
         // A figure that is 0, as allocations are, has no quotient.
         Some((a, _)) if before == Some(0.0) || after == Some(0.0) => {
             match before.partial_cmp(&after) {
@@ -101,14 +109,15 @@ fn compare(
                 _ => Verdict::Worse,
             }
         }
-        Some((a, _)) => verdict(interval, a.lower_is_better),
+        Some((a, _)) => verdict(interval, a.lower_is_better, margin),
         None => Verdict::NotKnown,
     };
     Row { name: name.to_owned(), a: before, b: after, change, interval, verdict }
 }
 
-fn rows(documents: &[Value]) -> Result<Rows, String> {
+fn rows(side: &str, documents: &[Value], warnings: &mut Vec<String>) -> Result<Rows, String> {
     let mut rows = Rows::new();
+    let mut seen = BTreeSet::new();
     for document in documents {
         let (Some(bench), Some(tables)) =
             (document["bench"].as_str(), document["tables"].as_array())
@@ -122,6 +131,12 @@ fn rows(documents: &[Value]) -> Result<Rows, String> {
         }
         let word = |key: &str| document[key].as_str().unwrap_or("?");
         let (allocator, runtime) = (word("allocator"), word("runtime"));
+        if !seen.insert((bench, allocator, runtime)) {
+            warnings.push(printable(&format!(
+                "{side}: a later result of {bench} ({allocator}, {runtime}) replaces the rows of \
+                 an earlier one; pass one result with more --rounds"
+            )));
+        }
         for table in tables {
             let title = table["title"].as_str().unwrap_or("?");
             for row in table["rows"].as_array().into_iter().flatten() {
@@ -182,6 +197,12 @@ impl Moved {
                     writeln!(out)?;
                 }
                 (Verdict::NoDifference, ..) => still += 1,
+                (Verdict::Noisy, ..) => {
+                    unknown += 1;
+                    let (low, high) = row.interval.unwrap_or_default();
+                    let (name, low, high) = (&row.name, percent(low), percent(high));
+                    writeln!(out, "unknown {name}: too noisy to tell ({low:+.1} to {high:+.1} %)")?;
+                }
                 (Verdict::NotKnown, ..) => {
                     unknown += 1;
                     writeln!(out, "unknown {}: too few rounds", row.name)?;
@@ -208,7 +229,8 @@ impl Moved {
                 "change_of_medians_percent": row.ratio_of_medians().map(percent),
                 "change_percent": row.change.map(percent),
                 "interval_percent": row.interval.map(|(low, high)| [percent(low), percent(high)]),
-                "verdict": row.verdict.word(),
+                "verdict": row.verdict.json_word(),
+                "noisy": row.verdict == Verdict::Noisy,
             })
         };
         json!({

@@ -33,7 +33,7 @@ fn result(rounds: &[f64], p99: &[f64]) -> Value {
 }
 
 fn side(name: &str, run: Value) -> Side {
-    Side { name: name.to_owned(), runs: vec![run] }
+    Side { names: vec![name.to_owned()], runs: vec![run] }
 }
 
 fn noisy(rng: &mut Rng, count: usize, middle: f64, noise: f64) -> Vec<f64> {
@@ -128,7 +128,7 @@ fn a_result_without_rounds_or_with_edited_figures_is_compared_by_its_figures() {
 fn several_runs_a_side_are_the_repeats() {
     let run = |middle: f64| result(&[middle; 3], &[500.0; 3]);
     let runs = |name: &str, middles: [f64; 5]| Side {
-        name: name.to_owned(),
+        names: vec![name.to_owned(); 5],
         runs: middles.map(run).to_vec(),
     };
     let a = runs("a", [1000.0, 1010.0, 990.0, 1020.0, 980.0]);
@@ -137,7 +137,7 @@ fn several_runs_a_side_are_the_repeats() {
     assert_eq!(comparison.repeats, "runs");
     assert_eq!(row(&comparison, "append.mb_per_s").verdict, Verdict::Better);
     // Fewer runs than that: all their rounds together.
-    let few = |side: &Side| Side { name: side.name.clone(), runs: side.runs[..2].to_vec() };
+    let few = |side: &Side| Side { names: side.names[..2].to_vec(), runs: side.runs[..2].to_vec() };
     assert_eq!(compare(&few(&a), &few(&b), 0.99).repeats, "rounds");
 }
 

@@ -55,7 +55,11 @@ impl Comparison {
             writeln!(out, "A `ratio` is the median of each round's engine / baseline.")?;
         }
         for held in gates {
-            let verb = if held.holds { "FAIL" } else { "pass" };
+            let verb = match (held.holds, held.inconclusive) {
+                (true, _) => "FAIL",
+                (false, true) => "cannot tell",
+                (false, false) => "pass",
+            };
             writeln!(out, "\n{verb}  {}  ({}: {})", held.expression, held.key, held.why)?;
         }
         Ok(())

@@ -21,6 +21,7 @@ use crate::phases::Stage;
 use crate::phases::plan::Sent;
 use crate::place::Place;
 use crate::rng::Rng;
+use crate::run::kept::Kept;
 use crate::run::{Ended, Settings};
 use crate::run_error::RunError;
 use crate::subject::engine::Corelog;
@@ -65,8 +66,6 @@ pub(crate) fn run(
     place.need_space(data.saturating_add(settings.fixed_space(1)), lower)?;
     let dir = place.round_dir(0);
     let demand = settings.demand(&content, usize::from(settings.in_flight));
-    // Creates the topics; the child finds them.
-    open(&dir, demand.clone(), interrupt)?.close().map_err(closing)?;
     let mut outcome = Outcome {
         lives: 0,
         acked: 0,
@@ -77,6 +76,13 @@ pub(crate) fn run(
         opening: Latency::default(),
         ended: Ended::Complete,
     };
+    // Creates the topics, which the child expects.
+    match open(&dir, demand.clone(), interrupt) {
+        Err(error) if error.is_interrupt() => {
+            return Ok(Outcome { ended: Ended::Interrupted, ..outcome });
+        }
+        engine => engine?.close().map_err(closing)?,
+    }
     let mut rng = Rng::new(settings.seed);
     let mut sent = Sent::nothing(settings.producers, settings.partitions);
     let (poll_bytes, unwatched) = (settings.poll_bytes, Live::default());
@@ -93,6 +99,11 @@ pub(crate) fn run(
             }
             found => sent = found?,
         }
+    }
+    // After an interruption, the files hold batches that `sent` does not count.
+    if place.keeps() && outcome.ended == Ended::Complete {
+        let (seed, sizes) = (settings.seed, settings.sizes.clone());
+        Kept { round: 0, seed, sizes, is_retained: false, sent }.save(place)?;
     }
     Ok(outcome)
 }

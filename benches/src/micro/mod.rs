@@ -32,7 +32,6 @@ pub mod process;
 mod table;
 
 use std::error::Error;
-use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -46,6 +45,7 @@ use crate::ceiling::Ceiling;
 use crate::content::{BatchId, Content, Outbox};
 use crate::interrupt::Interrupt;
 use crate::machine::Machine;
+use crate::output_file;
 use crate::place::{Place, PlaceError};
 use crate::progress::Progress;
 
@@ -110,8 +110,10 @@ fn measure<O: HasOptions>(
 ) -> Result<(), Failed> {
     let options = all.options();
     obey(options);
+    let dir = Some(options.dir.as_deref().unwrap_or(default));
+    output_file::check(options.json.as_deref().as_slice(), &[], dir)?;
     let interrupt = Interrupt::on_signals()?;
-    let place = Place::take(Some(options.dir.as_deref().unwrap_or(default)), false)?;
+    let place = Place::take(dir, false)?;
     place.leftovers().iter().for_each(|notice| eprintln!("{name}: {notice}"));
     let machine = Machine::look(place.path());
     let ceiling = Ceiling::new(place.ceiling_dir()?, interrupt.clone());
@@ -129,8 +131,7 @@ fn measure<O: HasOptions>(
             "machine": machine.to_json(),
             "tables": tables.iter().map(Table::to_json).collect::<Vec<_>>(),
         });
-        fs::write(path, format!("{json:#}\n"))
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        output_file::write(path, |out| writeln!(out, "{json:#}"))?;
     }
     Ok(())
 }

@@ -6,6 +6,7 @@
 mod leftovers;
 mod removal;
 
+use std::ffi::OsStr;
 use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -246,6 +247,16 @@ fn mark(path: PathBuf, made_directory: bool, keep: bool) -> Result<Place, PlaceE
 fn is_ours(name: &str) -> bool {
     matches!(name, "ceiling" | "contents")
         || name.strip_prefix("round-").is_some_and(|round| round.parse::<u64>().is_ok())
+}
+
+/// Whether a run creates, and later removes, an entry with this name in its directory.
+pub(crate) fn is_reserved(name: &OsStr) -> bool {
+    name == MARKER || name.to_str().is_some_and(is_ours)
+}
+
+/// Whether `dir` is the directory of a run.
+pub(crate) fn is_marked(dir: &Path) -> bool {
+    read_marker(dir).is_some()
 }
 
 fn is_of_file_system(entry: &fs::DirEntry) -> bool {

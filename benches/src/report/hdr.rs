@@ -14,6 +14,7 @@ use hdrhistogram::serialization::interval_log::{
 };
 
 use super::Report;
+use crate::run::Ended;
 
 /// Nanoseconds of the unit of the interval's maximum.
 const MAX_DIVISOR: f64 = 1e6;
@@ -48,7 +49,11 @@ impl Report<'_> {
             }
         }
         intervals.sort_by_key(|interval| interval.begun);
-        write(out, self.started, &intervals)
+        write(out, self.started, &intervals)?;
+        if self.outcome.ended == Ended::Interrupted {
+            writeln!(out, "#corelog-bench: the run was interrupted, so this log is partial")?;
+        }
+        Ok(())
     }
 }
 

@@ -49,6 +49,9 @@ impl Kept {
     pub(crate) fn load_all(place: &Place) -> Result<Vec<Kept>, RunError> {
         let dir = place.path().join("contents");
         let mut all = Vec::new();
+        if !dir.exists() {
+            return Ok(all);
+        }
         for entry in fs::read_dir(&dir).map_err(|source| failed("reading", &dir, source))? {
             let path = entry.map_err(|source| failed("reading", &dir, source))?.path();
             let text = fs::read(&path).map_err(|source| failed("reading", &path, source))?;

@@ -95,7 +95,7 @@ impl Preset {
     }
 
     /// Whether it consists of several runs.
-    pub(super) fn is_series(self) -> bool {
+    pub(crate) fn is_series(self) -> bool {
         matches!(self, Preset::Sweep | Preset::Scale)
     }
 

@@ -90,7 +90,7 @@ impl Rate {
 
 impl Settings {
     /// Whether a round has this step.
-    pub(super) fn has(&self, step: Step) -> bool {
+    pub(crate) fn has(&self, step: Step) -> bool {
         self.steps.contains(&step)
     }
 

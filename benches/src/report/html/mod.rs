@@ -15,6 +15,7 @@ use std::fmt::Write;
 
 use serde_json::Value;
 
+use super::warnings::is_interrupted;
 use charts::{Phase, phases};
 use markup::{escape, facts, figure, number, quantity, text};
 
@@ -46,6 +47,9 @@ pub(crate) fn page(run: &Value) -> String {
     let run = &without_duplicates(run);
     let phases = phases(run);
     let mut body = header(&title(run), run) + &cards::cards(run, &phases);
+    if is_interrupted(run) {
+        body += &warning("The run was interrupted, so its results are partial.");
+    }
     body.extend(super::warnings::of_run(run).map(warning));
     let mut section = |title: &str, content: Option<String>| {
         if let Some(content) = content {
@@ -120,7 +124,7 @@ fn header(title: &str, run: &Value) -> String {
         known(text(machine, "/file_system_note").to_owned()),
         known(format!("corelog-bench {}{commit}", text(run, "/program/version"))),
         (run["settings"]["journal"] == true).then(|| "journal".to_owned()),
-        (text(run, "/ended") == "interrupted").then(|| "interrupted".to_owned()),
+        is_interrupted(run).then(|| "interrupted".to_owned()),
     ];
     let parts: Vec<String> = parts.into_iter().flatten().collect();
     let _ = writeln!(header, "<p class=\"sub\">{}</p></header>", escape(&parts.join(" \u{b7} ")));

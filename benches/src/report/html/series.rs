@@ -16,9 +16,10 @@ pub(crate) fn preset(points: &[Value]) -> Option<Preset> {
 }
 
 pub(crate) fn page(preset: Preset, points: &[Value]) -> String {
+    let complete = warnings::complete_rows(points);
     let (title, charts) = match preset {
-        Preset::Scale => ("Corelog scaling", scale::charts(points)),
-        _ => ("Corelog sweep", sweep::charts(points)),
+        Preset::Scale => ("Corelog scaling", scale::charts(complete)),
+        _ => ("Corelog sweep", sweep::charts(complete)),
     };
     let first = points.first().unwrap_or(&Value::Null);
     let warnings: String = warnings::of_series(points).iter().map(|it| warning(it)).collect();

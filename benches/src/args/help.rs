@@ -1,0 +1,73 @@
+//! What `-h` shows: the common options, and examples that fit 80 columns.
+
+use clap::Arg;
+
+pub(super) const RUN_OPTIONS: &str =
+    "dir keep json html partitions total duration rate batch-messages message-size ack";
+
+pub(super) const CRASH_OPTIONS: &str =
+    "dir keep json lives batches shards partitions batch-messages message-size ack journal";
+
+/// Hides all options but the `common` ones from `-h`. `--help` still lists them.
+pub(super) fn only(common: &'static str) -> impl Fn(Arg) -> Arg {
+    move |arg| {
+        let is_tuning = arg.get_long().is_some_and(|name| common.split(' ').all(|it| it != name));
+        arg.hide_short_help(is_tuning)
+    }
+}
+
+pub(super) const PROGRAM: &str = "\
+Examples:
+  corelog-bench doctor --dir /mnt/disk
+  corelog-bench run --dir /mnt/disk/bench --json a.json --html a.html
+  corelog-bench compare a.json b.json";
+
+pub(super) const RUN: &str = "\
+Examples:
+  corelog-bench run --dir /mnt/disk/bench --json a.json --html a.html
+  corelog-bench run mixed --duration 30s --rate 200MB/s
+
+--help also lists the options for shards, rounds, the journal and topics.";
+
+pub(super) const CEILING: &str = "\
+Examples:
+  corelog-bench ceiling --dir /mnt/disk/bench --blocks 4k,1m --depths 1,32";
+
+pub(super) const CRASH: &str = "\
+Examples:
+  corelog-bench crash --dir /mnt/disk/bench --lives 100 --journal
+
+--help also lists the tuning and topic options.";
+
+pub(super) const VERIFY: &str = "\
+Examples:
+  corelog-bench run --dir /mnt/disk/bench --total 1G --keep
+  corelog-bench verify /mnt/disk/bench";
+
+pub(super) const COMPARE: &str = "\
+Examples:
+  corelog-bench compare a.json b.json --fail-if 'append.mb_per_s<-5%'";
+
+pub(super) const MOVED: &str = "\
+Examples:
+  corelog-bench moved .bench-baseline target/bench-results";
+
+pub(super) const DOCTOR: &str = "\
+Examples:
+  corelog-bench doctor --dir /mnt/disk";
+
+pub(super) const REPORT: &str = "\
+Examples:
+  corelog-bench report a.json --html a.html";
+
+pub(super) const SCHEMA: &str = "\
+Examples:
+  corelog-bench schema compare";
+
+pub(super) const COMPLETIONS: &str = "\
+Examples:
+  corelog-bench completions bash > corelog-bench.bash";
+
+pub(super) const MAN: &str = "\
+Examples:
+  corelog-bench man run | man -l -";

@@ -1,0 +1,162 @@
+//! Checks and writes output files. None may replace an input, another output or stored data, under
+//! any of their names.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use corelog_format::parse_file_name;
+
+use crate::place;
+
+/// The directories of a data directory. Even a new file in them can do harm.
+const ENGINE_DIRS: [&str; 4] = ["streams", "journal", "cluster", "trash"];
+
+/// No file of the engine or the broker has one of these extensions.
+const RESULT_EXTENSIONS: [&str; 5] = ["json", "html", "csv", "hlog", "hdr"];
+
+/// The kernel's limit on symbolic links in a path.
+const LINKS_MAX: usize = 40;
+
+/// What two names of the same file have in common.
+#[derive(Debug, PartialEq, Eq)]
+enum Identity {
+    /// The device and inode of a regular file.
+    File(u64, u64),
+    /// The resolved path of a file that does not exist yet.
+    New(PathBuf),
+    /// The name of something that a write does not replace, such as a terminal or a pipe.
+    Stream(PathBuf),
+}
+
+impl Identity {
+    fn of(path: &Path) -> Identity {
+        match fs::metadata(path) {
+            Ok(file) if file.is_file() => Identity::File(file.dev(), file.ino()),
+            Ok(_) => Identity::Stream(path.to_owned()),
+            Err(_) => Identity::New(resolve(path)),
+        }
+    }
+}
+
+/// Checks that `outputs` can be written without harm. `working_dir` need not exist yet.
+pub(crate) fn check(
+    outputs: &[&Path],
+    inputs: &[&Path],
+    working_dir: Option<&Path>,
+) -> Result<(), String> {
+    if let Some(input) = inputs.iter().find(|input| is_stdout(input)) {
+        return Err(format!("standard output is the input {}; use another file", input.display()));
+    }
+    let working_dir = working_dir.map(resolve);
+    for (number, output) in outputs.iter().enumerate() {
+        let (name, identity) = (output.display(), Identity::of(output));
+        let is_same = |other: &&&Path| Identity::of(other) == identity;
+        let is_stream = matches!(identity, Identity::Stream(_));
+        if let Some(input) = inputs.iter().find(is_same).filter(|_| !is_stream) {
+            let input = input.display();
+            return Err(format!("{name} would overwrite the input {input}; use another file"));
+        }
+        if let Some(other) = outputs[..number].iter().find(is_same) {
+            let other = other.display();
+            return Err(format!("two outputs cannot both go to {other}; use different files"));
+        }
+        if !is_stream && let Some(owner) = owner(&resolve(output), working_dir.as_deref()) {
+            return Err(format!("{name} belongs to {owner}; write the result elsewhere"));
+        }
+        probe(output).map_err(|error| cannot_write(output, &error))?;
+    }
+    Ok(())
+}
+
+/// Whether standard output is redirected to this regular file.
+pub(crate) fn is_stdout(path: &Path) -> bool {
+    let stdout = Identity::of(Path::new("/proc/self/fd/1"));
+    matches!(stdout, Identity::File(..)) && stdout == Identity::of(path)
+}
+
+/// Describes the directory to whose data the resolved path `file` belongs, if any.
+fn owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
+    if working_dir.is_some_and(|dir| dir.starts_with(file)) {
+        return Some("the path of --dir".to_owned());
+    }
+    let is_among = |name: &OsStr, names: &[&str]| names.iter().any(|it| name == *it);
+    let is_result = file.extension().is_some_and(|end| is_among(end, &RESULT_EXTENSIONS));
+    let replaces_data = file.exists() && !is_result;
+    for dir in file.ancestors().skip(1) {
+        let entry = file.strip_prefix(dir).ok()?.iter().next()?;
+        let kind =
+            if place::is_reserved(entry) && (working_dir == Some(dir) || place::is_marked(dir)) {
+                "benchmark"
+            } else if (replaces_data || is_among(entry, &ENGINE_DIRS)) && is_data_dir(dir) {
+                "data"
+            } else if replaces_data && file.parent() == Some(dir) && has_segments(dir) {
+                "log"
+            } else {
+                continue;
+            };
+        return Some(format!("the {kind} directory {}", dir.display()));
+    }
+    None
+}
+
+/// A directory whose catalog was lost counts too.
+fn is_data_dir(dir: &Path) -> bool {
+    dir.join("catalog.redb").exists() || (dir.join("LOCK").exists() && dir.join("streams").is_dir())
+}
+
+fn has_segments(dir: &Path) -> bool {
+    let mut entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_str().and_then(parse_file_name).is_some())
+}
+
+/// The absolute path without symbolic links, also if its last components do not exist.
+fn resolve(path: &Path) -> PathBuf {
+    let mut path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = fs::read_link(&path) else { break };
+        path.pop();
+        path.push(target);
+    }
+    let resolved = |base: &Path| {
+        let mut resolved = base.canonicalize().ok()?;
+        resolved.extend(path.strip_prefix(base).ok()?);
+        Some(resolved)
+    };
+    path.ancestors().find_map(resolved).unwrap_or_else(|| path.clone())
+}
+
+/// Checks that `path` can be written. It leaves no empty file, in case the run fails or is killed.
+fn probe(path: &Path) -> io::Result<()> {
+    let existed = path.exists();
+    File::options().append(true).create(true).open(path)?;
+    if existed { Ok(()) } else { fs::remove_file(resolve(path)) }
+}
+
+/// Writes a whole file.
+pub(crate) fn write(
+    path: &Path,
+    render: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+) -> Result<(), String> {
+    let written = create(path).and_then(|file| {
+        let mut out = BufWriter::new(file);
+        render(&mut out)?;
+        out.flush()
+    });
+    written.map_err(|error| cannot_write(path, &error))
+}
+
+/// A file with several hard links is unlinked instead of truncated: its other names cannot be
+/// found, and may be in a data directory.
+fn create(path: &Path) -> io::Result<File> {
+    if fs::metadata(path).is_ok_and(|file| file.is_file() && file.nlink() > 1) && !is_stdout(path) {
+        fs::remove_file(resolve(path))?;
+    }
+    File::create(path)
+}
+
+fn cannot_write(path: &Path, error: &io::Error) -> String {
+    format!("cannot write {}: {error}", path.display())
+}

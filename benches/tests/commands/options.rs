@@ -1,0 +1,71 @@
+//! An option that cannot take effect causes a warning, and the command still runs.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::support::{bench, dir, text};
+
+/// The options that the command warns about, in alphabetical order.
+fn warned(dir: &Path, words: &str, code: i32) -> String {
+    let output = bench(dir).args(words.split_whitespace()).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "`{words}`: {}", text(&output));
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    let warnings = stderr.lines().filter_map(|line| line.strip_prefix("corelog-bench: warning: "));
+    let subjects = warnings.filter_map(|line| Some(line.split_once(": ")?.0));
+    let mut options: Vec<_> = subjects.flat_map(|options| options.split(", ")).collect();
+    options.sort_unstable();
+    options.join(" ")
+}
+
+#[test]
+fn options_without_effect_are_named() {
+    let dir = dir("options");
+    // The warnings precede the refusal of this directory, so nothing is measured.
+    fs::write(dir.join("foreign"), "").unwrap();
+    for (words, options) in [
+        ("run --ack appended --flush-after 1ms --consumers 4 --percentiles 50 --verify", ""),
+        ("run fsync --durable-time 1s --durable-producers 2 --journal --seed 2", ""),
+        (
+            "run fsync --ack written --verify --poll-size 1M --total 1M",
+            "--ack --poll-size --total --verify",
+        ),
+        ("run fsync --preallocate --ceiling-depth 4", "--ceiling-depth --preallocate"),
+        ("run --durable-time 1s --durable-producers 64", "--durable-producers --durable-time"),
+        ("run mixed --durable-samples 5", "--durable-samples"),
+        ("run mixed --durable-samples 0", ""),
+        ("run recovery --consumers 2 --no-verify-reads", "--consumers --no-verify-reads"),
+        ("run recovery --retention-time 1s", "--retention-time"),
+        ("run --consumers 5 --tail 5 --catch-up 4", "--consumers --tail"),
+        ("run --partitions 1 --skew 1", "--skew"),
+        ("run --rate 1M --total 1M --in-flight 2", "--in-flight"),
+        ("run --enforce-fsync --ack appended --flush-after 1ms", "--ack --flush-after"),
+        ("run --retention-size 100M", "--retention-size"),
+        ("run --retention-size 100M --segment-size 1MiB", ""),
+        ("run --percentiles 50 --quiet", "--percentiles"),
+        ("run scale --percentiles 50", "--percentiles"),
+        ("run sweep --durable-samples 5", "--durable-samples"),
+        ("crash --messages-required-to-save 1", "--messages-required-to-save"),
+        ("ceiling --synced-time 0s --synced-depths 1", "--synced-depths"),
+        ("ceiling --blocks 4k --total 1G", "--total"),
+    ] {
+        assert_eq!(warned(&dir, &format!("{words} --dir ."), 2), options, "{words}");
+    }
+}
+
+#[test]
+fn a_command_succeeds_despite_such_a_warning() {
+    let dir = dir("options-succeed");
+    let run = "run --total 20K --rounds 1 --shards 1 --partitions 1 --batch-messages 1 \
+               --durable-samples 0 --durable-time 1s --keep --dir kept";
+    assert_eq!(warned(&dir, run, 0), "--durable-time");
+    assert_eq!(warned(&dir, "verify kept", 0), "");
+    assert_eq!(warned(&dir, "verify kept --readers 2", 0), "--readers");
+
+    let row = json!({"what": "1 KB", "rounds": {"engine": [1]}});
+    let micro = json!({"schema": 1, "bench": "append", "tables": [{"rows": [row]}]});
+    fs::write(dir.join("a"), micro.to_string()).unwrap();
+    assert_eq!(warned(&dir, "moved a a --least=-5", 0), "--least");
+    assert_eq!(warned(&dir, "moved a,a a", 0), "A");
+}
