@@ -113,7 +113,8 @@ counts! {
     bytes_written,
     /// Zeros written ahead of the tail (`enforce_fsync` only).
     bytes_zeroed,
-    /// Bytes copied a second time because their block was dispatched before it was full.
+    /// Bytes copied a second time because their block was dispatched before it was full, or because
+    /// their buffer was replaced by a larger one while the device was congested.
     bytes_carried,
     /// Syncs of log files begun; with `enforce_fsync` the writes themselves are synced instead.
     syncs,

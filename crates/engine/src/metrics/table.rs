@@ -87,7 +87,8 @@ pub(super) const COUNTS: &[Metric<Counts>] = &[
     counter("corelog_log_zeroed_bytes_total", Bytes, |c| c.bytes_zeroed,
         "Bytes zero-filled ahead of logs with enforce_fsync."),
     counter("corelog_log_carried_bytes_total", Bytes, |c| c.bytes_carried,
-        "Bytes copied a second time because their block was written before it was full."),
+        "Bytes copied a second time because their block was written before it was full, or because \
+         their buffer grew while the device was congested."),
     counter("corelog_log_syncs_total", Count, |c| c.syncs,
         "Segment syncs; enforce_fsync uses synchronous writes instead."),
     counter("corelog_segments_sealed_total", Count, |c| c.sealed_segments,

@@ -544,7 +544,7 @@ impl<D: Disk, A> Appender<D, A> {
         let Some(cut) = self.tail.cut() else { return };
         let (start, from, end, held) = (cut.start, cut.from, cut.end, cut.held);
         self.sizing.cut(end - from, held, was_full);
-        let chunk = Chunk { bytes: cut.bytes.clone(), start, from, end, held };
+        let chunk = Chunk { bytes: cut.bytes.clone(), start, from, end, held, charge: None };
         memory.borrow_mut().push_chunk(chunk);
         // What stands in front of the new bytes was copied out of the block before.
         self.tally.add(|c| &c.bytes_carried, from - start);

@@ -12,15 +12,15 @@ use std::rc::{Rc, Weak};
 use corelog_io::SharedBytes;
 
 use super::readers::Readers;
-use super::tail_cache::Memory;
+use super::tail_cache::{Charged, Memory};
 use super::window::Window;
 use super::windows::{IDLE_TICKS, Stage, Windows};
 
 pub(super) struct Cache<S> {
     limit: usize,
-    /// Written buffers of all tails, the oldest first.
+    /// Written buffers of all tails, the oldest first. Some may already be gone, for example after a roll.
     chunks: VecDeque<CachedChunk<S>>,
-    chunk_bytes: usize,
+    charged: Rc<Charged>,
     pub(super) windows: Windows<S>,
     pub(super) readers: Readers,
     /// The tick at which a poll was last served from a tail.
@@ -30,7 +30,12 @@ pub(super) struct Cache<S> {
 struct CachedChunk<S> {
     memory: Weak<RefCell<Memory<S>>>,
     number: u64,
-    bytes: usize,
+}
+
+impl<S: SharedBytes> CachedChunk<S> {
+    fn is_in_memory(&self) -> bool {
+        self.memory.upgrade().is_some_and(|memory| memory.borrow().first_chunk() <= self.number)
+    }
 }
 
 /// What the cache gave up. To be dropped where the cache is not borrowed.
@@ -58,7 +63,7 @@ impl<S: SharedBytes> Cache<S> {
         Cache {
             limit,
             chunks: VecDeque::new(),
-            chunk_bytes: 0,
+            charged: Rc::default(),
             windows: Windows::new(),
             readers: Readers::default(),
             tail_read: 0,
@@ -66,23 +71,22 @@ impl<S: SharedBytes> Cache<S> {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.chunk_bytes + self.windows.bytes()
+        self.charged.bytes.get() + self.windows.bytes()
     }
 
-    pub(super) fn push_chunk(
-        &mut self,
-        memory: &Rc<RefCell<Memory<S>>>,
-        number: u64,
-        bytes: usize,
-    ) {
-        self.chunk_bytes += bytes;
-        self.chunks.push_back(CachedChunk { memory: Rc::downgrade(memory), number, bytes });
+    pub(super) fn push_chunk(&mut self, memory: &Rc<RefCell<Memory<S>>>, number: u64) {
+        // Eviction removes the entries of dropped chunks too, but only runs while the cache is full.
+        if self.chunks.len() > 2 * self.charged.chunks.get() {
+            self.chunks.retain(CachedChunk::is_in_memory);
+        }
+        memory.borrow_mut().charge(number, &self.charged);
+        self.chunks.push_back(CachedChunk { memory: Rc::downgrade(memory), number });
     }
 
     /// The memory that windows may take while they are needed.
     pub(super) fn window_budget(&self) -> usize {
         let is_tailed = self.readers.tick() <= self.tail_read + IDLE_TICKS;
-        self.limit - self.chunk_bytes.min(self.limit / if is_tailed { 2 } else { 8 })
+        self.limit - self.charged.bytes.get().min(self.limit / if is_tailed { 2 } else { 8 })
     }
 
     /// Each sequential reader's share. Short scans inflate the count of readers, so there is a floor
@@ -110,7 +114,7 @@ impl<S: SharedBytes> Cache<S> {
             0 => self.window_budget(),
             _ => self.limit / 2,
         };
-        if self.windows.bytes() > allowed || self.chunks.is_empty() {
+        if self.windows.bytes() > allowed || self.charged.chunks.get() == 0 {
             return self.windows.evict().map(Evicted::Window);
         }
         self.evict_chunk()
@@ -118,8 +122,7 @@ impl<S: SharedBytes> Cache<S> {
 
     /// Gives up the oldest written buffer.
     pub(super) fn evict_chunk(&mut self) -> Option<Evicted<S>> {
-        let CachedChunk { memory, number, bytes } = self.chunks.pop_front()?;
-        self.chunk_bytes -= bytes;
+        let CachedChunk { memory, number } = self.chunks.pop_front()?;
         Some(Evicted::Chunk { memory, number })
     }
 }
@@ -127,12 +130,19 @@ impl<S: SharedBytes> Cache<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resources::tail_cache::Chunk;
     use crate::resources::window::Cut;
 
     type Plain = Cache<Rc<[u8]>>;
 
     fn window(from: u64, blocks: u64) -> Rc<Window<Rc<[u8]>>> {
         Rc::new(Window::new(Cut { from, to: from + blocks * 4096, whole: true }, u64::MAX))
+    }
+
+    fn cache_block(cache: &mut Plain, memory: &Rc<RefCell<Memory<Rc<[u8]>>>>) {
+        let chunk = Chunk { bytes: [].into(), start: 0, from: 0, end: 0, held: 4096, charge: None };
+        let number = memory.borrow_mut().push_chunk(chunk);
+        cache.push_chunk(memory, number);
     }
 
     /// What goes, one letter each: `c` a chunk, `w` a window.
@@ -147,7 +157,6 @@ mod tests {
 
     #[test]
     fn each_kind_is_left_its_half() {
-        let memory = Rc::new(RefCell::new(Memory::new(0)));
         // chunks and windows of a block each, in a budget of eight -> what goes
         for (chunks, windows, gone) in [
             (8, 0, ""),
@@ -160,14 +169,31 @@ mod tests {
             (100, 4, &"c".repeat(96)),
         ] {
             let mut cache = Plain::new(8 * 4096);
-            for number in 0..chunks {
-                cache.push_chunk(&memory, number, 4096);
-            }
+            let memory = Rc::new(RefCell::new(Memory::new(0)));
+            (0..chunks).for_each(|_| cache_block(&mut cache, &memory));
             for n in 0..windows {
                 cache.windows.insert(1, 0, &window(n * 4096, 1), Stage::Spent);
             }
             assert_eq!(excess(&mut cache), gone, "{chunks} chunks, {windows} windows");
         }
+    }
+
+    #[test]
+    fn chunks_that_their_log_drops_leave_the_budget_and_the_list() {
+        let mut cache = Plain::new(8 * 4096);
+        let [idle, busy] = [(); 2].map(|()| Rc::new(RefCell::new(Memory::new(0))));
+        cache_block(&mut cache, &idle);
+        for _ in 0..100 {
+            (0..3).for_each(|_| cache_block(&mut cache, &busy));
+            assert_eq!((excess(&mut cache), cache.bytes()), (String::new(), 4 * 4096));
+            busy.borrow_mut().start_segment();
+            assert_eq!(cache.bytes(), 4096);
+            assert!(cache.chunks.len() <= 9, "{}", cache.chunks.len());
+        }
+        cache_block(&mut cache, &busy);
+        busy.borrow_mut().clear();
+        drop(idle);
+        assert_eq!(cache.bytes(), 0);
     }
 
     #[test]

@@ -234,8 +234,8 @@ impl<P: Platform> Shared<P> {
 
     /// Puts a written chunk of `memory` under the cache's budget. Chunks of one memory come in
     /// order.
-    pub(crate) fn cache(&self, memory: &Rc<MemoryOf<P>>, number: u64, bytes: usize) {
-        self.inner.cache.borrow_mut().push_chunk(memory, number, bytes);
+    pub(crate) fn cache(&self, memory: &Rc<MemoryOf<P>>, number: u64) {
+        self.inner.cache.borrow_mut().push_chunk(memory, number);
         self.trim_cache();
     }
 

@@ -1,7 +1,9 @@
 //! The newest part of a log in memory: dispatched buffers that readers may still use, and where
 //! each batch in them begins. Positions are bytes in the active segment's file.
 
+use std::cell::Cell;
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use corelog_io::SharedBytes;
 
@@ -26,7 +28,6 @@ impl BatchPlace {
 }
 
 /// A dispatched buffer: `bytes` begin at file position `start`; `from..end` is what it added.
-#[derive(Clone)]
 pub(crate) struct Chunk<S> {
     pub(crate) bytes: S,
     pub(crate) start: u64,
@@ -34,6 +35,28 @@ pub(crate) struct Chunk<S> {
     pub(crate) end: u64,
     /// Memory that keeping the chunk costs, bytes.
     pub(crate) held: usize,
+    /// Set once the chunk is written and counts against the cache's budget.
+    pub(crate) charge: Option<Charge>,
+}
+
+/// The chunks that count against a cache's budget.
+#[derive(Default)]
+pub(super) struct Charged {
+    pub(super) chunks: Cell<usize>,
+    pub(super) bytes: Cell<usize>,
+}
+
+/// A chunk's part of [`Charged`]. It is released with the chunk, whatever drops that.
+pub(crate) struct Charge {
+    total: Rc<Charged>,
+    bytes: usize,
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.total.chunks.update(|chunks| chunks - 1);
+        self.total.bytes.update(|bytes| bytes - self.bytes);
+    }
 }
 
 /// Chunks without a gap up to the tail's first unsent byte, and the batches that begin in them or
@@ -95,6 +118,14 @@ impl<S: SharedBytes> Memory<S> {
     pub(crate) fn chunk(&self, number: u64) -> Option<&Chunk<S>> {
         let place = usize::try_from(number.checked_sub(self.first)?).ok()?;
         self.chunks.get(place)
+    }
+
+    /// Adds chunk `number`, which must be in memory, to `total` for as long as it stays there.
+    pub(super) fn charge(&mut self, number: u64, total: &Rc<Charged>) {
+        let chunk = &mut self.chunks[(number - self.first) as usize];
+        total.chunks.update(|chunks| chunks + 1);
+        total.bytes.update(|bytes| bytes + chunk.held);
+        chunk.charge = Some(Charge { total: Rc::clone(total), bytes: chunk.held });
     }
 
     /// Number of the oldest chunk that is kept, or of the next one.
@@ -192,11 +223,10 @@ impl<S: SharedBytes> Memory<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::rc::Rc;
 
     fn chunk(start: u64, from: u64, end: u64) -> Chunk<Rc<[u8]>> {
         let bytes: Rc<[u8]> = (start..end).map(|i| i as u8).collect();
-        Chunk { bytes, start, from, end, held: 4096 }
+        Chunk { bytes, start, from, end, held: 4096, charge: None }
     }
 
     fn place(base_offset: u64, position: u64, len: u64) -> BatchPlace {

@@ -309,12 +309,10 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         let written = self.appender.borrow().written().position;
         loop {
             let number = self.cached.get();
-            let next = self.view.memory.borrow().chunk(number).map(|chunk| (chunk.end, chunk.held));
+            let next = self.view.memory.borrow().chunk(number).map(|chunk| chunk.end);
             let evicted = number < self.view.memory.borrow().first_chunk();
             match next {
-                Some((end, held)) if end <= written => {
-                    self.shared.cache(&self.view.memory, number, held);
-                }
+                Some(end) if end <= written => self.shared.cache(&self.view.memory, number),
                 None if evicted => {}
                 _ => return,
             }
