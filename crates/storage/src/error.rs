@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use corelog_format::{FormatError, ManifestError};
+use corelog_format::{FormatError, FormatErrorKind, ManifestError};
 use corelog_io::{IoError, IoOp};
 use derive_more::Display;
 
@@ -204,7 +204,19 @@ impl PollError {
         let PollError::Io(error) = self else { return None };
         error.source.get_ref()?.downcast_ref().copied()
     }
+
+    /// True if nothing is stored at the offset, as in a hole that a replica has yet to fill. It is false for
+    /// bytes that are corrupt, unreadable or cut off inside a batch.
+    pub fn is_hole(&self) -> bool {
+        let PollError::Corrupt { why, .. } = self else { return false };
+        why.field == HOLE_FIELD || why.kind == SEGMENT_ENDED
+    }
 }
+
+/// The field that the error for a missing segment names.
+pub(crate) const HOLE_FIELD: &str = "first_offset";
+/// The error for a file that ends between two batches, before the next segment begins.
+pub(crate) const SEGMENT_ENDED: FormatErrorKind = FormatErrorKind::Truncated { needed: 1, have: 0 };
 
 impl std::error::Error for PollError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {

@@ -177,6 +177,9 @@ impl Opener {
     /// True if `marker` names the loss as it is now. This run may have another store than the one that
     /// the operator checked, or none.
     fn is_accepted(&self, marker: &Marker, incarnation: u64) -> bool {
+        if marker.is_refill() {
+            return true;
+        }
         let is_silent = self.known().store_timed_out.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
         if is_silent || marker.evidence().is_none() {
             return marker.is_unconditional();
@@ -225,13 +228,15 @@ impl Opener {
         }
         if let Ok(report) = &mut result {
             let dir = self.dir.partition(id);
-            report
-                .ignored
-                .retain(|name| name != ACCEPT_LOSS || Marker::of_loss(&dir).remove().is_err());
+            let marker = Marker::of_loss(&dir);
             let is_unknown = model.creations_unknown() && !model.is_unmade(entry.incarnation);
             if report.created && (was_created || is_unknown) {
-                self.events.partition_lost(&dir);
+                match self.rules.state_machine && marker.is_refill() {
+                    true => self.events.partition_refilling(&dir),
+                    false => self.events.partition_lost(&dir),
+                }
             }
+            report.ignored.retain(|name| name != ACCEPT_LOSS || marker.remove().is_err());
             report.ignored.iter().for_each(|name| self.events.file_ignored(&dir.join(name)));
             // On a read-only file system, a new partition is served without a directory.
             if !report.created || report.replay_errno != Some(libc::EROFS) {

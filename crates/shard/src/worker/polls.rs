@@ -85,7 +85,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         {
             let serve = || {
                 let polled = partition.poll_memory_within(query, batch_max as usize)?;
-                Some(self.polled(id, Ok(polled), timed.take()))
+                Some(self.polled(id, reader, Ok(polled), timed.take()))
             };
             if let Some(polled) = contained(serve).transpose() {
                 self.at_once.served(polled.iter().flatten().map(Records::len).sum());
@@ -100,7 +100,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                     Reader::Consumer(max) => partition.poll_within(query, max as usize).await,
                     Reader::Replicator => Box::pin(partition.read_batches(query)).await,
                 };
-                state.polled(id, polled, timed)
+                state.polled(id, reader, polled, timed)
             };
             let polled = match query.max_wait.is_zero() {
                 true => Some(caught(lent).await),
@@ -120,11 +120,11 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
         });
     }
 
-    /// The poll is answered: tells how long it took, or that there is damage. One that waited for
-    /// messages says nothing about the shard.
+    /// Reports how long a poll took, unless it waited for messages, or the damage that it has found.
     fn polled(
         &self,
         id: PartitionId,
+        reader: Reader,
         polled: Result<Polled<BytesOf<P>>, corelog_storage::PollError>,
         timed: Option<Timed>,
     ) -> Result<Records, corelog_storage::PollError> {
@@ -138,6 +138,8 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
                 };
                 what.zip(timed).into_iter().for_each(|(what, timed)| timed.took(what));
             }
+            // Replication reads to learn what a replica holds. Repair reports a hole that it cannot fill.
+            Err(error) if error.is_hole() && matches!(reader, Reader::Replicator) => {}
             Err(error @ (Corrupt { .. } | Unreadable { .. })) => {
                 self.watch.notice(id, &ShardNotice::Damaged(error));
             }

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FormatError, Scan, Step, first_nonzero};
 use corelog_io::{IoError, Platform, Spawn};
 
+use super::damage::segment_ended;
 use super::plan::Want;
 use super::source::{Source, Start};
 use crate::resources::BytesOf;
@@ -150,6 +151,9 @@ impl<P: Platform> Cursor<P> {
                 Ok(Look::Need(len)) if range.len() as u64 >= need => {
                     need = len;
                     continue;
+                }
+                Ok(Look::Need(_)) if range.is_empty() && self.source.end == u64::MAX => {
+                    segment_ended(at)
                 }
                 // A short read has reached the end of the file.
                 Ok(Look::Need(_)) => truncated(at, need, range.len() as u64),

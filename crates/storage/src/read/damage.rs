@@ -9,9 +9,9 @@ use corelog_io::{BLOCK, IoError, Platform, align_down};
 use super::cursor::Cursor;
 use super::plan::Want;
 use super::source::Start;
-use crate::error::{PollError, newer_format};
+use crate::error::{HOLE_FIELD, PollError, SEGMENT_ENDED, newer_format};
 use crate::segment::audit::{READ_BYTES, UNREADABLE};
-use crate::segment::scanner::{Damage, ReadFault, truncated};
+use crate::segment::scanner::{Damage, ReadFault};
 
 /// One batch is looked at, and nothing behind it.
 pub(super) const ONE_BATCH: Want = Want { bytes: 0, until: 0, way: 0, run: 0, batch_max: u64::MAX };
@@ -44,8 +44,11 @@ pub(super) fn error<P: Platform>(
             PollError::Io(newer_format(view.log_path(segment), why))
         }
         ReadFault::Damage(Damage { at: position, why, .. }) => {
-            view.tally.add(|c| &c.corrupt_reads, 1);
-            PollError::Corrupt { segment, position, resume_offset, why }
+            let error = PollError::Corrupt { segment, position, resume_offset, why };
+            if !(error.is_hole() && view.shared.has_replicas()) {
+                view.tally.add(|c| &c.corrupt_reads, 1);
+            }
+            error
         }
         ReadFault::Io(error) if error.is_unreadable() => {
             let position = cursor.at.position;
@@ -103,12 +106,16 @@ pub(super) async fn behind<P: Platform>(cursor: &Cursor<P>) -> Result<Option<Sta
 /// No segment holds `offset`: files are missing in front of `first`.
 pub(super) fn hole(offset: u64, first: u64) -> PollError {
     let kind = FormatErrorKind::Mismatch { expected: offset, found: first };
-    let why = FormatError::new(0, "first_offset", kind);
+    let why = FormatError::new(0, HOLE_FIELD, kind);
     PollError::Corrupt { segment: first, position: 0, resume_offset: Some(first), why }
 }
 
 /// A segment whose batches end before the next segment begins.
 pub(super) fn ended_early(segment: u64, position: u64, after: Option<u64>) -> PollError {
-    let why = truncated(position, 1, 0);
-    PollError::Corrupt { segment, position, resume_offset: after, why }
+    PollError::Corrupt { segment, position, resume_offset: after, why: segment_ended(position) }
+}
+
+/// A sealed file ends at `position`, where another batch should begin.
+pub(super) fn segment_ended(position: u64) -> FormatError {
+    FormatError::new(position, "batch_header", SEGMENT_ENDED)
 }

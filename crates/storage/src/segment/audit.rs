@@ -35,6 +35,11 @@ pub(crate) struct Audit {
 }
 
 impl Audit {
+    /// True if the file is missing, empty or one run of sound batches.
+    pub(crate) fn has_no_bad_bytes(&self) -> bool {
+        self.bytes == 0 || matches!(&self.runs[..], [run] if run.positions == (0..self.bytes))
+    }
+
     /// Reads the first `bytes` of `file`, which should hold `offsets`. `pace` is awaited with the length
     /// of each read, and ends the audit by failing.
     pub(crate) async fn of_file<F: File>(

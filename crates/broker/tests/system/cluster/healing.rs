@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use corelog_testkit::small_disk::run;
+use corelog_testkit::wait::until;
 
 use super::formed;
 use crate::messages::block;
@@ -67,6 +68,31 @@ fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
     for node in 0..3 {
         assert!(bytes(&nodes.data(node)).concat() == sound, "node {node}");
     }
+}
+
+#[test]
+fn a_refill_logs_no_error_even_across_a_restart_but_corruption_does() {
+    let mut nodes = formed(&["--cluster-checkpoint", "100ms"]);
+    nodes.send_all(0..6, LARGE);
+    nodes.settle();
+    nodes.await_checkpoint(2, || nodes.commit_entry());
+    nodes.stop_all();
+    fs::remove_dir_all(nodes.data(2).join("streams")).unwrap();
+    nodes.start(2);
+    let record = nodes.data(2).join(PARTITION).join("00000000000000000000.damaged");
+    until("a record of the hole", || record.exists(), |exists| *exists);
+    nodes.stop(2);
+    nodes.start_all([2, 0, 1]);
+    nodes.settle();
+    let log = nodes.await_log(2, "segment_repaired");
+    assert!(log.contains("partition_refilling"), "{log}");
+    // On a slow machine, the peers may start too late for the first attempts.
+    let is_alarm = |line: &&str| line.contains(" ERROR ") && !line.contains("is unavailable");
+    assert_eq!(log.lines().find(is_alarm), None);
+    assert_eq!(nodes.http(2).metric("corelog_corrupt_reads_total"), 0.0);
+    flip(&nodes.data(2), 1);
+    nodes.run(&["--data", "2", "scrub"]).unwrap();
+    nodes.await_log(2, "ERROR corelog::damage scrub_found_damage");
 }
 
 #[test]

@@ -54,6 +54,11 @@ impl Events {
             "a partition's files are missing; it continues after what the bucket holds, or else at offset 0");
     }
 
+    pub(crate) fn partition_refilling(&self, path: &Path) {
+        tell!(self, "partition_refilling", "corelog::open", WARN, { path = %path.display(), },
+            "a partition's files are missing; its messages are copied from other replicas");
+    }
+
     pub(crate) fn file_ignored(&self, path: &Path) {
         tell!(self, "file_ignored", "corelog::open", WARN, { path = %path.display(), },
             "not a regular file of the partition; links to files are not followed");

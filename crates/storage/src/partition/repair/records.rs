@@ -62,16 +62,29 @@ impl<P: Platform> Repairer<P> {
             let audit = self.log.audit(IoClass::Scrub, (offsets.clone(), bytes), pace).await?;
             self.withdraw_gaps(&audit).await?;
             let lost = audit.lost(offsets).find(|lost| !self.log.gaps.covers(lost));
-            Ok::<_, IoError>(lost.filter(|lost| self.log.segment_of(lost.start) == Some(segment)))
+            let lost = lost.filter(|lost| self.log.segment_of(lost.start) == Some(segment));
+            Ok::<_, IoError>(lost.map(|lost| (lost, audit.has_no_bad_bytes())))
         };
         // A second read rules out a bad transfer, and a write or a repair that ran meanwhile.
         let lost = if find_damage().await?.is_some() { find_damage().await? } else { None };
+        let is_refilling = self.is_refilling(segment);
         self.forget_damage(segment);
-        if let Some(Range { start, end }) = lost {
-            self.log.shared.tell(&Notice::ScrubFoundDamage { segment, start, end });
+        if let Some((Range { start, end }, is_hole)) = lost {
+            if !(is_hole && is_refilling) {
+                self.log.shared.tell(&Notice::ScrubFoundDamage { segment, start, end });
+            }
             self.report_damage(segment);
         }
         Ok(lost.is_some())
+    }
+
+    /// True if a hole in `segment` is no news: a replica has yet to try its peers, and repair reports a failure.
+    fn is_refilling(&self, segment: u64) -> bool {
+        let state = self.state.borrow();
+        // After a restart, the records are checked before the peers are known.
+        let is_expected = self.has_peers() || state.recorded.contains(&segment);
+        self.expects_repair(segment)
+            || (self.log.shared.has_replicas() && !state.is_surveyed && is_expected)
     }
 
     /// The number of objects that are known to be damaged, or were evicted with a loss that nobody has accepted.
