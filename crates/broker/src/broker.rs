@@ -79,6 +79,9 @@ pub struct Config {
     pub clients: ClientsMay,
     /// Where metrics are served, by HTTP; `None` for nowhere, the default.
     pub metrics: Option<SocketAddr>,
+    /// The number of topics with their own size series, and of those with their own traffic series. All
+    /// others share one. Default 1,000.
+    pub metrics_topics: usize,
     /// Polls continue after damaged messages without waiting for a repair. Default false.
     pub skip_damage: bool,
     /// Retention also deletes messages that consumers have not read. Default false.
@@ -139,6 +142,7 @@ impl Config {
             engine: Limits::default(),
             clients: ClientsMay::default(),
             metrics: None,
+            metrics_topics: 1000,
             skip_damage: false,
             retention_ignores_consumers: false,
             raise_soft_limits: false,
@@ -352,6 +356,7 @@ impl Broker {
             .for_each(|shortage| Events::default().memory_insufficient(shortage));
         let mut shared = Shared::new(port.address, config.data, security, may, budgets, shards);
         shared.is_tiered = config.tier.location.is_some();
+        shared.metrics_topics = exporter.as_ref().map(|_| config.metrics_topics);
         shared.tier = tier;
         shared.tier_poll_timeout = config.tier_poll_timeout;
         shared.advertised = config.cluster.client_address;

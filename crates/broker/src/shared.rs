@@ -38,6 +38,8 @@ pub(crate) struct Shared {
     pub(crate) events: Events,
     /// Of each shard.
     pub(crate) counters: Box<[Counters]>,
+    /// The number of topics that `/metrics` lists. If it is not served, no traffic is counted.
+    pub(crate) metrics_topics: Option<usize>,
     /// Of each shard, from when it serves.
     pub(crate) arrivals: Box<[OnceLock<Arrivals>]>,
     pub(crate) followers: Arc<Followers>,
@@ -86,6 +88,7 @@ impl Shared {
             began: SystemTime::now(),
             events: Events::default(),
             counters: (0..shards).map(|_| Counters::default()).collect(),
+            metrics_topics: None,
             arrivals: (0..shards).map(|_| OnceLock::new()).collect(),
             followers: Arc::default(),
             health: Health::default(),

@@ -12,7 +12,7 @@
 //! | `poll_as` | [`GroupPollError`] |
 //! | `store_offset_as`, `delete_offset_as` | [`GroupOffsetError`] |
 //! | `reopen_partition` | [`ReopenError`] |
-//! | `stats`, `figures`, `trim_to`, and truncating or resetting a log | [`ControlError`] |
+//! | `stats`, `figures`, `known_figures`, `trim_to`, and truncating or resetting a log | [`ControlError`] |
 //! | `backup` | [`BackupError`] |
 //! | `tier::restore`, `tier::restore_read_only` | [`RestoreError`] |
 //! | `tier::take_over` | [`TakeOverError`] |

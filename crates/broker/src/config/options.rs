@@ -191,6 +191,8 @@ pub(super) const OPTIONS: &[Opt] = &[
         "PEM private key of --tls-cert, unencrypted"),
     option!("metrics", "ADDRESS" or "off", Option<SocketAddr>, broker.metrics,
         "Address to serve /metrics, /health and the other probes on over HTTP; disabled if unset"),
+    option!("metrics_topics", "N", usize, broker.metrics_topics,
+        "Number of the largest and of the busiest topics that get their own series in /metrics"),
     option!("shards", "N" or "auto", Option<usize>, broker.shards,
         "Number of shards; by default one per CPU, within the cgroup's limits"),
     option!("cpus", "LIST" or "all", Option<Vec<usize>>, broker.cpus,

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::traffic::RecentTraffic;
 use crate::limits::{Ended, Told};
 use crate::wire::operation::{Operation, Question};
 use crate::wire::status::Status;
@@ -68,6 +69,7 @@ pub(crate) struct Counters {
     pub(super) logins: [Count; 3],
     pub(crate) frames: Arc<Told>,
     pub(crate) replies: Arc<Told>,
+    pub(crate) topics: RecentTraffic,
 }
 
 /// More counts than an array has a default for.

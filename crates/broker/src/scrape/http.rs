@@ -17,6 +17,8 @@ use corelog::Client;
 use corelog::stats::{EngineStats, OpenProgress};
 
 use super::recorder::Published;
+use super::text::Families;
+use super::topics::Topics;
 use super::{broker, options};
 use crate::shared::Shared;
 use crate::sync::lock;
@@ -54,6 +56,7 @@ struct Started {
     client: Client,
     shared: Arc<Shared>,
     published: Mutex<Published>,
+    topics: Mutex<Topics>,
 }
 
 /// The status, the content type and the body.
@@ -100,7 +103,8 @@ impl Exporter {
 
     /// Reports the state of this broker from now on.
     pub(crate) fn started(&self, client: Client, shared: Arc<Shared>) {
-        self.inner.started.get_or_init(|| Started { client, shared, published: Mutex::default() });
+        let (published, topics) = Default::default();
+        self.inner.started.get_or_init(|| Started { client, shared, published, topics });
     }
 
     /// Where it listens.
@@ -277,10 +281,16 @@ impl Started {
     /// Without the shards' statistics only the engine's series are missing: the others matter most
     /// while a shard is stuck, and a failed scrape would report the broker as down.
     fn metrics(&self) -> String {
+        let (began, figures) = (Instant::now(), self.client.known_figures());
         let stats = self.stats().inspect_err(|why| self.shared.events.scrape_failed(why)).ok();
+        let figures = within(FIGURES_MAX.saturating_sub(began.elapsed()), figures);
+        let figures = figures.and_then(Result::ok);
         let engine = stats.as_ref().map(|stats| lock(&self.published).render(stats));
+        let (topics, catalog) = (Families::default(), self.client.catalog());
+        lock(&self.topics).put(&topics, &catalog, &self.shared, figures.as_deref());
         engine.unwrap_or_default()
-            + &broker::render(&self.shared, &self.client.catalog(), stats.as_ref())
+            + &broker::render(&self.shared, &catalog, stats.as_ref())
+            + &topics.render()
     }
 }
 

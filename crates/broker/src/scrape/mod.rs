@@ -6,6 +6,8 @@
 //! | `broker` | the broker's and the process's metrics |
 //! | `cluster` | those of a node of a cluster |
 //! | `consumers` | consumer lag, and what it keeps from retention |
+//! | `topics` | each topic's size and traffic |
+//! | `traffic` | per-shard counts of each topic's messages |
 //! | `recorder` | the engine's metrics |
 //! | `text`, `histogram` | rendering |
 //! | `options` | the option catalog as JSON |
@@ -20,6 +22,9 @@ mod http;
 mod options;
 mod recorder;
 mod text;
+mod topics;
+mod traffic;
 
 pub(crate) use counters::{Counters, Login};
 pub(crate) use http::Exporter;
+pub(crate) use traffic::{TopicKey, Traffic};

@@ -29,7 +29,7 @@ impl Families {
     /// Sets one series.
     pub(super) fn put(&self, metric: Metric, labels: &[(&'static str, &str)], value: u64) {
         let (name, kind, help) = metric;
-        let labels = labels.iter().map(|&(key, value)| Label::new(key, value.to_owned()));
+        let labels = labels.iter().map(|&(key, value)| Label::new(key, escape(value)));
         let key = Key::from_parts(name, labels.collect::<Vec<_>>());
         match kind {
             Kind::Counter => {
@@ -47,6 +47,23 @@ impl Families {
     pub(super) fn render(&self) -> String {
         self.recorder.handle().render().replace("\n\n", "\n")
     }
+}
+
+/// Prepares a label value for the exporter. That escapes quotes and newlines, but takes backslashes to be
+/// escaped already. The format has no escape for other control characters, so they become text like `\u{1b}`.
+fn escape(value: &str) -> String {
+    let mut escaped = String::with_capacity(value.len());
+    for char in value.chars() {
+        match char {
+            '\\' => escaped.push_str(r"\\"),
+            '\n' => escaped.push(char),
+            _ if char.is_control() => {
+                escaped.extend(['\\'].into_iter().chain(char.escape_unicode()))
+            }
+            _ => escaped.push(char),
+        }
+    }
+    escaped
 }
 
 #[cfg(test)]

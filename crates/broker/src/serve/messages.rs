@@ -9,6 +9,7 @@ use corelog::error::{GroupPollError, PollError};
 use super::access::Permit;
 use super::cluster::{self, Moving};
 use super::{Answered, Here, offsets};
+use crate::scrape::{TopicKey, Traffic};
 use crate::session::Session;
 use crate::shared::Shared;
 use crate::wire::answer::{Answer, Body, confirmation, put_u32, put_u64};
@@ -55,14 +56,17 @@ pub(super) async fn send(
     if !is_tight || count_of(&batch) != Some(messages) {
         return Err(Failure::Refused(Status::INVALID_COMMAND));
     }
+    let (key, traffic) = (topic_key(here, partition), Traffic::of_send(messages, batch.len()));
     if let Some(cluster) = &here.shared.cluster {
         let incarnation = cluster::incarnation(here, permit, topic, partition)?;
-        return Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
+        let sent = Box::pin(cluster::send(cluster, partition, incarnation, &batch)).await;
+        return sent.inspect(|_| count(here, partition, key, traffic));
     }
     session.habit.asks(partition);
     match shard.append(partition, batch, Ack::Appended).await {
         Ok(appended) => {
             here.shared.health.append_succeeded(partition);
+            count(here, partition, key, traffic);
             Ok(Answer::plain(confirmation(partition, appended.base_offset)))
         }
         Err(error) => {
@@ -70,6 +74,21 @@ pub(super) async fn send(
             here.shared.health.append_failed(partition, &error);
             Err(Failure::Refused(status::of_append(&error)))
         }
+    }
+}
+
+/// The topic that `partition` belongs to now, unless there are no metrics to count for. Call it before
+/// the engine, because a new topic may have these ids by the time that the engine responds.
+fn topic_key(here: &Here, partition: PartitionId) -> Option<TopicKey> {
+    let PartitionId { stream, topic, .. } = partition;
+    here.shared.metrics_topics?;
+    let created_us = here.resolve(stream, Some(topic))?.topic?.created_us;
+    Some(TopicKey { stream, topic, created_us })
+}
+
+fn count(here: &Here, partition: PartitionId, key: Option<TopicKey>, traffic: Traffic) {
+    if let Some(key) = key {
+        here.counters().topics.add(key, traffic, || topic_key(here, partition) == Some(key));
     }
 }
 
@@ -218,7 +237,7 @@ async fn within_memory<E: OverLimit, F: Future<Output = Result<Records, E>>>(
     poll: impl Fn(usize) -> F,
 ) -> Result<Answer, E> {
     let Shared { oversized, may, .. } = &*here.shared;
-    let claim = &mut session.claim;
+    let (claim, key) = (&mut session.claim, topic_key(here, partition));
     // The limit does not apply to the search for a timestamp.
     if command.strategy.kind == PollingKind::Timestamp
         && oversized.batch_max(claim) < may.frame_bytes
@@ -234,7 +253,11 @@ async fn within_memory<E: OverLimit, F: Future<Output = Result<Records, E>>>(
             oversized.for_poll(claim, bytes);
             continue;
         }
-        let mut answer = of_records(partition.partition, polled?);
+        let records = polled?;
+        if !records.is_empty() {
+            count(here, partition, key, Traffic::of_poll(records.messages(), records.len()));
+        }
+        let mut answer = of_records(partition.partition, records);
         if let Answer::Reply { body, .. } = &mut answer {
             oversized.settle(std::mem::take(claim), &mut body.views);
         }

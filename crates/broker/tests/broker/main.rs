@@ -35,6 +35,7 @@ mod sync_interval;
 mod tier;
 mod tls;
 mod tokens;
+mod topic_metrics;
 mod users;
 
 use support::{accounts, client, launch, messages, nodes, running};

@@ -421,15 +421,23 @@ impl Client {
         scope: Scope,
     ) -> impl Future<Output = Result<Vec<(PartitionId, Figures)>, ControlError>> + Send + use<>
     {
-        let asked = self.control.ask_figures(scope);
-        async move {
-            let mut all = Vec::new();
-            for shard in asked {
-                all.extend(shard.await?);
-            }
-            all.sort_unstable_by_key(|(id, _)| *id);
-            Ok(all)
-        }
+        merge_figures(self.control.ask_figures(scope))
+    }
+
+    /// Like [`Client::figures`] for all partitions, but meant for monitoring: it opens no partition, and
+    /// waits at most a quarter of a second for the disk.
+    ///
+    /// Deferred partitions are omitted unless they are empty. Segments from an earlier run are measured in
+    /// the background, and count as [`Figures::unmeasured_segments`] until then.
+    ///
+    /// # Errors
+    /// [`Unavailable`] if a shard cannot respond.
+    pub fn known_figures(
+        &self,
+    ) -> impl Future<Output = Result<Vec<(PartitionId, Figures)>, ControlError>> + Send + use<>
+    {
+        let shards = &self.control.shards;
+        merge_figures((0..shards.count()).map(|shard| shards.known_figures(shard)).collect())
     }
 
     /// The blocking form of [`Client::figures`].
@@ -513,4 +521,16 @@ impl Client {
 /// The shard has nothing to recover in place: the partition was not opened, or failed since.
 fn is_not_served(error: &ControlError) -> bool {
     matches!(error, ControlError::Unavailable(Unavailable::PartitionFailed(_)))
+}
+
+/// The responses of several shards, sorted by id.
+async fn merge_figures(
+    calls: Vec<Call<Vec<(PartitionId, Figures)>, ControlError>>,
+) -> Result<Vec<(PartitionId, Figures)>, ControlError> {
+    let mut all = Vec::new();
+    for call in calls {
+        all.extend(call.await?);
+    }
+    all.sort_unstable_by_key(|(id, _)| *id);
+    Ok(all)
 }

@@ -41,6 +41,9 @@ pub(crate) enum Request {
         scope: Scope,
         reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
     },
+    KnownFigures {
+        reply: Reply<Vec<(PartitionId, Figures)>, ControlError>,
+    },
     CloseAll {
         reply: Reply<CloseReport, ControlError>,
     },
@@ -209,7 +212,9 @@ impl Request {
             Request::Close { reply, .. } => reply.send(Err(why.into())),
             Request::Reopen { reply, .. } => reply.send(Err(why.into())),
             Request::Stats { reply, .. } => reply.send(Err(why.into())),
-            Request::Figures { reply, .. } => reply.send(Err(why.into())),
+            Request::Figures { reply, .. } | Request::KnownFigures { reply } => {
+                reply.send(Err(why.into()));
+            }
             Request::CloseAll { reply } => reply.send(Err(why.into())),
             Request::Journal(request) => match *request {
                 JournalRequest::Read(_, reply) => reply.send(Err(why.into())),

@@ -244,6 +244,16 @@ impl Shards {
         handle.call(&handle.figures, None, &ByMailbox, |reply| Request::Figures { scope, reply })
     }
 
+    /// As [`Self::figures`] for all partitions of the shard, in bounded time. It omits deferred partitions
+    /// that are not empty, and measures segments in the background.
+    ///
+    /// # Panics
+    /// When there is no such shard.
+    pub fn known_figures(&self, index: usize) -> Call<Vec<(PartitionId, Figures)>, ControlError> {
+        let handle = &self.handles[index];
+        handle.call(&handle.figures, None, &ByMailbox, |reply| Request::KnownFigures { reply })
+    }
+
     /// Closes shard `index`: it serves what came in before this call, takes nothing more, closes
     /// every partition and ends. The call answers when all of that is done.
     ///

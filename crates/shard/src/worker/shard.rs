@@ -79,6 +79,8 @@ pub(crate) struct State<P: Platform, L> {
     pub(crate) requests: Cell<u64>,
     pub(crate) runs: Cell<u64>,
     pub(crate) retentions: Retentions,
+    /// A task is measuring sealed segments.
+    pub(crate) is_measuring: Cell<bool>,
     pub(crate) watch: Watch,
 }
 
@@ -134,6 +136,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             requests: Cell::new(0),
             runs: Cell::new(0),
             retentions: Retentions::default(),
+            is_measuring: Cell::new(false),
         };
         Shard { state: Rc::new(state) }
     }
@@ -340,6 +343,7 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
             Request::Reopen { partition, reply } => self.reopen(partition, reply),
             Request::Stats { partitions, reply } => self.stats(partitions, reply),
             Request::Figures { scope, reply } => self.figures(scope, reply),
+            Request::KnownFigures { reply } => self.known_figures(reply),
             Request::Journal(request) => self.serve_journal(*request),
             Request::Defer(deferral, reply) => {
                 self.gates.defer(deferral.0, deferral.1);

@@ -1,4 +1,4 @@
-//! What a log holds now, in the figures that brokers show.
+//! The current size of a log.
 
 use corelog_io::Platform;
 
@@ -18,36 +18,37 @@ pub struct Figures {
     /// The offset of the last visible message, even if it was since deleted, or `None` if there
     /// never was one.
     pub last_offset: Option<u64>,
+    /// The length of the local segment files, including preallocated space. It excludes evicted segments,
+    /// indexes and the journal.
+    pub disk_bytes: u64,
+    /// Sealed segments whose length is not known, and is missing from `bytes` and `disk_bytes`.
+    pub unmeasured_segments: usize,
 }
 
 impl<P: Platform, A: Answer> Partition<P, A> {
-    /// What the log holds. Costs what [`Partition::sealed_segments`] does, which is I/O at the first
-    /// time only. Cancel-safe.
+    /// The size of the log. Like [`Partition::sealed_segments`], the first call reads the end of each
+    /// segment that was sealed before this opening. Cancel-safe.
     pub async fn figures(&self) -> Figures {
-        let looked = self.inner.files.local_segments().await;
-        // From here on nothing waits: all of it is of one moment.
-        let (segments, appender) =
-            (self.inner.view.segments.borrow(), self.inner.appender.borrow());
-        // Of one whose end is damaged the length is not kept.
-        let looked_at = |first: u64| {
-            let place = looked.binary_search_by_key(&first, |segment| segment.first_offset);
-            place.ok().and_then(|place| looked[place].bytes)
-        };
-        let sealed = segments.all().take(segments.len() - 1);
-        let bytes = sealed.map(|first| match segments.facts(first) {
-            Some(facts) => facts.bytes,
-            None => looked_at(first).unwrap_or(0),
+        self.inner.files.local_segments().await;
+        self.known_figures()
+    }
+
+    /// The size of the log, as far as it is known without I/O.
+    pub fn known_figures(&self) -> Figures {
+        let (view, appender) = (&self.inner.view, self.inner.appender.borrow());
+        let segments = view.segments.borrow();
+        let sealed: u64 = segments.sealed_bytes().flatten().sum();
+        let evicted = view.remote.as_ref().map_or(0, |remote| {
+            remote.evicted(segments.first()).iter().map(|segment| segment.bytes).sum()
         });
-        let evicted =
-            self.inner.view.remote.as_ref().map(|remote| remote.evicted(segments.first()));
-        let bytes =
-            bytes.chain(evicted.iter().flat_map(|all| all.iter().map(|evicted| evicted.bytes)));
-        let end = self.inner.view.visible_end();
+        let (active, end) = (appender.appended().position, view.visible_end());
         Figures {
             segments: self.inner.segment_count(),
-            bytes: bytes.sum::<u64>() + appender.appended().position + appender.uncopied() as u64,
-            messages: end.saturating_sub(appender.start().max(self.inner.view.visible_start.get())),
+            bytes: evicted + sealed + active + appender.uncopied() as u64,
+            messages: end.saturating_sub(appender.start().max(view.visible_start.get())),
             last_offset: end.checked_sub(1),
+            disk_bytes: sealed + active.max(appender.reserved()),
+            unmeasured_segments: segments.sealed_bytes().filter(Option::is_none).count(),
         }
     }
 }

@@ -65,7 +65,13 @@ impl<P: Platform> LogFiles<P> {
             let known = self.segments.borrow().facts(first_offset);
             let (bytes, last_timestamp) = match known {
                 Some(facts) => (Some(facts.bytes), Some(facts.last_timestamp)),
-                None => self.measure(first_offset, end_offset).await.unwrap_or((None, None)),
+                None => {
+                    let measured = self.measure(first_offset, end_offset).await;
+                    if let Ok((bytes, _)) = measured {
+                        self.segments.borrow_mut().set_file_bytes(first_offset, bytes.unwrap_or(0));
+                    }
+                    measured.unwrap_or((None, None))
+                }
             };
             // It may have been trimmed away while others were looked at.
             if first_offset < self.segments.borrow().first() {

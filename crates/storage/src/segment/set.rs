@@ -23,11 +23,13 @@ pub(crate) struct Segment {
     pub(crate) first_offset: u64,
     /// Of a sealed one, where they are known.
     facts: Option<Facts>,
+    /// The length of a sealed segment's file, once known. A damaged or missing file has no facts.
+    file_bytes: Option<u64>,
 }
 
 impl Segment {
     pub(crate) fn new(first_offset: u64) -> Self {
-        Segment { first_offset, facts: None }
+        Segment { first_offset, facts: None, file_bytes: None }
     }
 }
 
@@ -82,6 +84,7 @@ impl Segments {
         }
         // Facts would claim that the file also holds the missing offsets after it.
         self.list[place].facts = (self.list[place + 1].first_offset == end).then_some(facts);
+        self.list[place].file_bytes = Some(facts.bytes);
     }
 
     /// First offset of the oldest segment that stays when all that lie wholly below `up_to` are
@@ -125,7 +128,20 @@ impl Segments {
     pub(crate) fn set_facts(&mut self, first_offset: u64, facts: Facts) {
         if let Some(place) = self.place(first_offset) {
             self.list[place].facts = Some(facts);
+            self.list[place].file_bytes = Some(facts.bytes);
         }
+    }
+
+    /// Records the length of a sealed segment's file, unless a repair has provided its facts meanwhile.
+    pub(crate) fn set_file_bytes(&mut self, first_offset: u64, bytes: u64) {
+        if let Some(place) = self.place(first_offset).filter(|it| self.list[*it].facts.is_none()) {
+            self.list[place].file_bytes = Some(bytes);
+        }
+    }
+
+    /// The length of each sealed segment's file, or `None` if it was not measured yet.
+    pub(crate) fn sealed_bytes(&self) -> impl Iterator<Item = Option<u64>> + '_ {
+        self.list[..self.list.len() - 1].iter().map(|segment| segment.file_bytes)
     }
 }
 

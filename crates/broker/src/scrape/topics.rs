@@ -1,0 +1,274 @@
+//! The size and the traffic of each topic, in a bounded number of series.
+//!
+//! The largest topics have their own size series, and the busiest their own traffic series. All others
+//! share the series `other`. A count stays in the series that it was first added to.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use corelog::PartitionId;
+use corelog::stats::Figures;
+use corelog::streams::Catalog;
+
+use super::text::{Families, Kind, Metric};
+use super::traffic::{TopicKey, Traffic};
+use crate::shared::Shared;
+
+const INFO: Metric =
+    ("corelog_broker_topic_info", Kind::Gauge, "Always 1; the labels map a topic's ids to names.");
+const LOG_BYTES: Metric = (
+    "corelog_broker_topic_log_bytes",
+    Kind::Gauge,
+    "Bytes of a topic's retained batches, whether in segments, the journal or the object store.",
+);
+const DISK_BYTES: Metric = (
+    "corelog_broker_topic_disk_bytes",
+    Kind::Gauge,
+    "Bytes of a topic's local segment files, including preallocated space.",
+);
+const UNMEASURED: Metric = (
+    "corelog_broker_topic_unmeasured_partitions",
+    Kind::Gauge,
+    "Partitions that a topic's sizes leave out, wholly or in part.",
+);
+const MESSAGES_IN: Metric = (
+    "corelog_broker_topic_messages_in_total",
+    Kind::Counter,
+    "Messages of a topic that this broker has accepted from producers.",
+);
+const BYTES_IN: Metric = (
+    "corelog_broker_topic_bytes_in_total",
+    Kind::Counter,
+    "Bytes of a topic's batches that this broker has accepted from producers.",
+);
+const MESSAGES_OUT: Metric = (
+    "corelog_broker_topic_messages_out_total",
+    Kind::Counter,
+    "Messages of a topic that this broker has returned to consumers.",
+);
+const BYTES_OUT: Metric = (
+    "corelog_broker_topic_bytes_out_total",
+    Kind::Counter,
+    "Bytes of a topic's batches that this broker has returned to consumers.",
+);
+const AGGREGATED: Metric = (
+    "corelog_broker_topics_aggregated",
+    Kind::Gauge,
+    "Topics whose size or traffic is counted under topic=\"other\".",
+);
+
+/// Past traffic loses half of its weight in this time.
+const HALF_LIFE: Duration = Duration::from_secs(300);
+const OTHER: [(&str, &str); 2] = [("stream", "other"), ("topic", "other")];
+
+/// What is kept from one scrape to the next.
+#[derive(Default)]
+pub(super) struct Topics {
+    topics: BTreeMap<TopicKey, Topic>,
+    /// The traffic of topics while they were not listed.
+    other: Traffic,
+    scraped: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Topic {
+    stream_name: Arc<str>,
+    name: Arc<str>,
+    partitions: u64,
+    size: Size,
+    by_size: Rank,
+    /// Its traffic while it was listed.
+    traffic: Traffic,
+    by_traffic: Rank,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Size {
+    log_bytes: u64,
+    disk_bytes: u64,
+    unmeasured: u64,
+}
+
+#[derive(Default)]
+struct Rank {
+    weight: u64,
+    /// `None` until the topic's first scrape.
+    is_listed: Option<bool>,
+}
+
+impl Topics {
+    /// Takes the traffic that the shards have counted, and sets the series. `figures` are sorted, and are
+    /// `None` if a shard has not responded.
+    pub(super) fn put(
+        &mut self,
+        families: &Families,
+        catalog: &Catalog,
+        shared: &Shared,
+        figures: Option<&[(PartitionId, Figures)]>,
+    ) {
+        // Before the catalog is read, so that a topic which it lacks is known to be deleted.
+        let mut recent = BTreeMap::<TopicKey, Traffic>::new();
+        for (key, traffic) in shared.counters.iter().flat_map(|shard| shard.topics.take()) {
+            *recent.entry(key).or_default() += traffic;
+        }
+        self.follow(catalog);
+        let listed_max = shared.metrics_topics.unwrap_or(0);
+        self.measure(figures, listed_max);
+        self.count(&recent, Instant::now(), listed_max);
+        self.put_series(families, figures.is_some());
+    }
+
+    /// Adds new topics, renames existing ones and forgets deleted ones.
+    fn follow(&mut self, catalog: &Catalog) {
+        let mut before = std::mem::take(&mut self.topics);
+        for stream in catalog.streams() {
+            for info in catalog.topics(stream.id).unwrap_or_default() {
+                let key =
+                    TopicKey { stream: stream.id, topic: info.id, created_us: info.created_us };
+                let topic = Topic {
+                    stream_name: Arc::clone(&stream.name),
+                    name: info.name,
+                    partitions: info.partitions.len() as u64,
+                    ..before.remove(&key).unwrap_or_default()
+                };
+                self.topics.insert(key, topic);
+            }
+        }
+    }
+
+    fn measure(&mut self, figures: Option<&[(PartitionId, Figures)]>, listed_max: usize) {
+        let all = figures.unwrap_or_default();
+        for (key, topic) in &mut self.topics {
+            let ids = (key.stream, key.topic);
+            let first = all.partition_point(|(id, _)| (id.stream, id.topic) < ids);
+            let own = all[first..].iter().take_while(|(id, _)| (id.stream, id.topic) == ids);
+            let mut size = Size { unmeasured: topic.partitions, ..Size::default() };
+            for (_, partition) in own {
+                size.log_bytes += partition.bytes;
+                size.disk_bytes += partition.disk_bytes;
+                size.unmeasured =
+                    size.unmeasured.saturating_sub((partition.unmeasured_segments == 0).into());
+            }
+            topic.size = size;
+            if figures.is_some() {
+                topic.by_size.weight = size.disk_bytes;
+            }
+        }
+        list(self.topics.values_mut().map(|topic| &mut topic.by_size), listed_max);
+    }
+
+    fn count(&mut self, recent: &BTreeMap<TopicKey, Traffic>, now: Instant, listed_max: usize) {
+        let elapsed = self.scraped.replace(now).map_or(Duration::ZERO, |before| now - before);
+        let decay = 0.5_f64.powf(elapsed.div_duration_f64(HALF_LIFE));
+        let mut was_aggregated = Vec::with_capacity(self.topics.len());
+        for (key, Topic { by_traffic: rank, .. }) in &mut self.topics {
+            let bytes = recent.get(key).map_or(0, |it| it.bytes_in + it.bytes_out);
+            rank.weight = (rank.weight as f64 * decay) as u64 + bytes;
+            was_aggregated.push(rank.is_listed == Some(false));
+        }
+        list(self.topics.values_mut().map(|topic| &mut topic.by_traffic), listed_max);
+        for ((key, topic), was_aggregated) in self.topics.iter_mut().zip(was_aggregated) {
+            // `rate()` does not see the first value of a series, so one that takes over from `other`
+            // counts from the next scrape.
+            let is_own = topic.by_traffic.is_listed == Some(true) && !was_aggregated;
+            let total = if is_own { &mut topic.traffic } else { &mut self.other };
+            *total += recent.get(key).copied().unwrap_or_default();
+        }
+    }
+
+    fn put_series(&self, families: &Families, has_sizes: bool) {
+        let put_size = |labels: &[(&'static str, &str)], size: Size| {
+            families.put(UNMEASURED, labels, size.unmeasured);
+            if has_sizes {
+                families.put(LOG_BYTES, labels, size.log_bytes);
+                families.put(DISK_BYTES, labels, size.disk_bytes);
+            }
+        };
+        let put_traffic = |labels: &[(&'static str, &str)], traffic: Traffic| {
+            families.put(MESSAGES_IN, labels, traffic.messages_in);
+            families.put(BYTES_IN, labels, traffic.bytes_in);
+            families.put(MESSAGES_OUT, labels, traffic.messages_out);
+            families.put(BYTES_OUT, labels, traffic.bytes_out);
+        };
+        let put_info = |[stream, topic]: [(&'static str, &str); 2], names: [&str; 2]| {
+            let labels = [stream, topic, ("stream_name", names[0]), ("topic_name", names[1])];
+            families.put(INFO, &labels, 1);
+        };
+        let (mut other, mut without_size, mut without_traffic) = (Size::default(), 0, 0);
+        for (key, topic) in &self.topics {
+            let ids = [key.stream, key.topic].map(|id| id.to_string());
+            let labels = [("stream", &*ids[0]), ("topic", &*ids[1])];
+            let [has_size, has_traffic] =
+                [&topic.by_size, &topic.by_traffic].map(|rank| rank.is_listed == Some(true));
+            if has_size {
+                put_size(&labels, topic.size);
+            } else {
+                other.log_bytes += topic.size.log_bytes;
+                other.disk_bytes += topic.size.disk_bytes;
+                other.unmeasured += topic.size.unmeasured;
+                without_size += 1;
+            }
+            if has_traffic {
+                put_traffic(&labels, topic.traffic);
+            } else {
+                without_traffic += 1;
+            }
+            if has_size || has_traffic {
+                put_info(labels, [&topic.stream_name, &topic.name]);
+            }
+        }
+        put_size(&OTHER, other);
+        put_traffic(&OTHER, self.other);
+        // No topic has an empty name.
+        put_info(OTHER, ["", ""]);
+        families.put(AGGREGATED, &[("what", "size")], without_size);
+        families.put(AGGREGATED, &[("what", "traffic")], without_traffic);
+    }
+}
+
+/// Lists the `max` heaviest. A listed topic counts double, so that similar ones do not keep changing places.
+fn list<'a>(ranks: impl Iterator<Item = &'a mut Rank>, max: usize) {
+    let mut ranks = Vec::from_iter(ranks);
+    ranks.sort_by_key(|rank| match rank.is_listed {
+        Some(true) => Reverse((rank.weight.saturating_mul(2), true)),
+        _ => Reverse((rank.weight, false)),
+    });
+    for (place, rank) in ranks.into_iter().enumerate() {
+        rank.is_listed = Some(place < max);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busier_topic_takes_over_a_place_and_no_count_moves() {
+        let keys = [0, 1].map(|topic| TopicKey { stream: 0, topic, created_us: 1 });
+        let (mut all, mut now) = (Topics::default(), Instant::now());
+        all.topics.extend(keys.map(|key| (key, Topic::default())));
+        // Half-lives since the last scrape, new bytes of each topic, the listed topic, then each topic's
+        // counter and that of `other`.
+        for (half_lives, bytes, listed, counters) in [
+            (0, [100, 50], 0, [100, 0, 50]),
+            (0, [0, 150], 0, [100, 0, 200]),
+            (0, [1, 100], 1, [100, 0, 301]),
+            (0, [0, 7], 1, [100, 7, 301]),
+            (10, [5, 0], 0, [100, 7, 306]),
+            (0, [5, 0], 0, [105, 7, 306]),
+        ] {
+            now += HALF_LIFE * half_lives;
+            let recent = keys.into_iter().zip(bytes.map(|bytes| Traffic::of_send(1, bytes)));
+            all.count(&recent.collect(), now, 1);
+            let topics = keys.map(|key| &all.topics[&key]);
+            assert_eq!(
+                topics.map(|it| it.by_traffic.is_listed),
+                [0, 1].map(|it| Some(it == listed))
+            );
+            let [first, second] = topics.map(|it| it.traffic.bytes_in);
+            assert_eq!([first, second, all.other.bytes_in], counters);
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Counts the messages that clients send to and poll from each topic.
+//!
+//! The engine's counters cannot replace these: they restart when a partition is purged or reopened, and
+//! they include replication.
+
+use std::collections::BTreeMap;
+use std::ops::AddAssign;
+use std::sync::Mutex;
+
+use crate::sync::lock;
+
+/// One topic, distinct from every other that had or will have its ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TopicKey {
+    pub(crate) stream: u32,
+    pub(crate) topic: u32,
+    pub(crate) created_us: u64,
+}
+
+/// Messages, and the bytes of their batches.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Traffic {
+    pub(super) messages_in: u64,
+    pub(super) bytes_in: u64,
+    pub(super) messages_out: u64,
+    pub(super) bytes_out: u64,
+}
+
+impl Traffic {
+    pub(crate) fn of_send(messages: u32, bytes: usize) -> Traffic {
+        Traffic { messages_in: messages.into(), bytes_in: bytes as u64, ..Traffic::default() }
+    }
+
+    pub(crate) fn of_poll(messages: u32, bytes: usize) -> Traffic {
+        Traffic { messages_out: messages.into(), bytes_out: bytes as u64, ..Traffic::default() }
+    }
+}
+
+impl AddAssign for Traffic {
+    fn add_assign(&mut self, more: Traffic) {
+        self.messages_in += more.messages_in;
+        self.bytes_in += more.bytes_in;
+        self.messages_out += more.messages_out;
+        self.bytes_out += more.bytes_out;
+    }
+}
+
+/// What one shard has counted since the last scrape, which holds the lock only to take the map.
+///
+/// There is one entry per pair of ids, so deleted topics do not accumulate if nobody scrapes.
+#[derive(Default)]
+pub(crate) struct RecentTraffic(Mutex<BTreeMap<(u32, u32), (TopicKey, Traffic)>>);
+
+impl RecentTraffic {
+    /// Counts a request. If another topic with the same ids has an entry, `exists` tells whether the
+    /// request's topic is the current one.
+    pub(crate) fn add(&self, key: TopicKey, more: Traffic, exists: impl FnOnce() -> bool) {
+        let mut topics = lock(&self.0);
+        let entry = topics.entry((key.stream, key.topic)).or_insert((key, Traffic::default()));
+        if entry.0 == key {
+            entry.1 += more;
+        } else if exists() {
+            *entry = (key, more);
+        }
+    }
+
+    pub(super) fn take(&self) -> impl Iterator<Item = (TopicKey, Traffic)> + use<> {
+        std::mem::take(&mut *lock(&self.0)).into_values()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_request_of_a_deleted_topic_does_not_disturb_its_successor() {
+        let [old, new] = [9, 5].map(|created_us| TopicKey { stream: 0, topic: 0, created_us });
+        let recent = RecentTraffic::default();
+        for key in [old, new, old, new] {
+            recent.add(key, Traffic::of_send(1, 10), || key == new);
+        }
+        assert_eq!(Vec::from_iter(recent.take()), [(new, Traffic::of_send(2, 20))]);
+        assert_eq!(recent.take().count(), 0);
+    }
+}

@@ -1,0 +1,175 @@
+//! The size and the traffic of each topic in `/metrics`.
+
+use std::fs;
+
+use corelog_testkit::broker::{Http, Metrics};
+use corelog_testkit::wait::until;
+
+use crate::client::{Client, join, name, named};
+use crate::launch::{self, directory, log_in};
+use crate::messages::{
+    From, ME, STREAM, TOPIC, batch, block, create, poll_body, polled, send, to, topic,
+};
+use crate::nodes::Nodes;
+use crate::nodes::leader::label;
+use crate::nodes::segments::{LARGE, segments};
+use crate::running::Running;
+
+const CREATE_STREAM: u8 = 128;
+const CREATE_TOPIC: u8 = 132;
+const DELETE_TOPIC: u8 = 134;
+const PURGE_TOPIC: u8 = 135;
+/// The length of a poll's reply before its batches.
+const POLL_HEAD: usize = 16;
+
+fn start() -> Running {
+    Running::start_with(|config| config.metrics = "127.0.0.1:0".parse().ok())
+}
+
+fn create_topic(client: &mut Client, topic: &str) {
+    client.ask(CREATE_TOPIC, &join([&named(STREAM), &1_u32.to_le_bytes(), &name(topic)])).done();
+}
+
+fn value(metrics: &Metrics, metric: &str, topic: &str) -> usize {
+    metrics.sum(&format!("corelog_broker_topic_{metric}{{topic=\"{topic}\"}}")) as usize
+}
+
+/// Messages and bytes in, then messages and bytes out.
+fn traffic(http: Http, topic: &str) -> [usize; 4] {
+    let metrics = http.metrics();
+    ["messages_in", "bytes_in", "messages_out", "bytes_out"]
+        .map(|metric| value(&metrics, &format!("{metric}_total"), topic))
+}
+
+/// The sizes of topic 0 in the log and on disk, once they are complete.
+fn sizes(http: Http) -> [usize; 2] {
+    let observe = || {
+        let metrics = http.metrics();
+        ["unmeasured_partitions", "log_bytes", "disk_bytes"].map(|it| value(&metrics, it, "0"))
+    };
+    let [_, log, disk] = until("measured partitions", observe, |it| it[0] == 0);
+    [log, disk]
+}
+
+#[test]
+fn traffic_outlasts_a_purge_but_not_its_topic() {
+    let broker = start();
+    let (mut client, http) = (broker.log_in(), broker.http());
+    create(&mut client, 2, &[]);
+    create_topic(&mut client, "idle");
+    (0..2).for_each(|partition| {
+        assert_eq!(send(&mut client, &to(partition), &["a", "b"]).status(), 0)
+    });
+    assert_ne!(send(&mut client, &to(2), &["refused"]).status(), 0);
+    let reply = client.question(100, &poll_body(&ME, Some(1), From::First, 1, false));
+    assert_eq!(polled(&reply).messages.len(), 1);
+    let sent = 2 * batch(&["a", "b"]).len();
+    assert_eq!(sizes(http)[0], sent);
+    assert_eq!(send(&mut client, &to(0), &["c"]).status(), 0);
+    client.ask(PURGE_TOPIC, &topic()).done();
+    let one = batch(&["c"]).len();
+    assert_eq!(traffic(http, "0"), [5, sent + one, 1, reply.body.len() - POLL_HEAD]);
+    assert_eq!((traffic(http, "1"), traffic(http, "other")), ([0; 4], [0; 4]));
+    assert_eq!(sizes(http)[0], 0);
+
+    // No scrape sees this send, or the time without the topic.
+    assert_eq!(send(&mut client, &to(0), &["d"]).status(), 0);
+    client.ask(DELETE_TOPIC, &topic()).done();
+    create_topic(&mut client, TOPIC);
+    assert_eq!(send(&mut client, &to(0), &["c"]).status(), 0);
+    assert_eq!(traffic(http, "0"), [1, one, 0, 0]);
+    client.ask(DELETE_TOPIC, &topic()).done();
+    assert!(!http.scrape().contains("topic=\"0\""));
+}
+
+#[test]
+fn names_are_escaped() {
+    let broker = start();
+    let mut client = broker.log_in();
+    create(&mut client, 1, &[]);
+    create_topic(&mut client, "a\\\"b\\\\c\n\n\u{1b}é\\");
+    let expected = [
+        r#"{stream="0",topic="0",stream_name="shop",topic_name="orders"}"#,
+        r#"{stream="0",topic="1",stream_name="shop",topic_name="a\\\"b\\\\c\n\n\\u{1b}é\\"}"#,
+        r#"{stream="other",topic="other",stream_name="",topic_name=""}"#,
+    ];
+    let series = broker.http().metrics().0;
+    let info = series.keys().filter_map(|it| it.strip_prefix("corelog_broker_topic_info"));
+    assert_eq!(Vec::from_iter(info), expected);
+}
+
+#[test]
+fn sizes_match_the_files_also_after_a_lazy_start_and_a_roll_empties_the_cache() {
+    let mut broker = start();
+    let mut client = broker.log_in();
+    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
+    let payload = "x".repeat(LARGE);
+    (0..9).for_each(|_| assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0));
+    drop(client);
+    let check = |broker: &Running| {
+        let observe = || {
+            let files = segments(&broker.directory().join("data"));
+            let on_disk = files.iter().map(|path| fs::metadata(path).unwrap().len() as usize);
+            (sizes(broker.http()), [9 * batch(&[&payload]).len(), on_disk.sum()])
+        };
+        until("the sizes of the batches and the files", observe, |(found, real)| found == real);
+    };
+    check(&broker);
+    // Only the batch of the third segment is still in memory.
+    assert!(broker.http().metric("corelog_cached_bytes") < (4 * LARGE) as f64);
+    broker.restart_with(|config| config.open_lazily = Some(true));
+    check(&broker);
+}
+
+#[test]
+fn topics_beyond_the_limit_share_one_series_until_they_are_larger_or_busier() {
+    let broker = Running::start_with(|config| {
+        (config.metrics, config.metrics_topics) = ("127.0.0.1:0".parse().ok(), 1);
+    });
+    let (mut client, http) = (broker.log_in(), broker.http());
+    client.ask(CREATE_STREAM, &name(STREAM)).done();
+    create_topic(&mut client, "idle");
+    create_topic(&mut client, TOPIC);
+    let scrape = |listed| {
+        let metrics = http.metrics();
+        let series = metrics.0.keys().filter(|it| it.starts_with("corelog_broker_topic_"));
+        assert_eq!(series.count(), 2 * 8, "one topic and `other`");
+        assert_eq!(value(&metrics, "info", listed), 1);
+        assert_eq!(metrics.sum("corelog_broker_topics_aggregated"), 2.0, "by size and by traffic");
+        metrics
+    };
+    scrape("0");
+    let counts = [&["a", "b"][..], &["c"]].map(|payloads| {
+        assert_eq!(send(&mut client, &to(0), payloads).status(), 0);
+        let metrics = scrape("1");
+        ["other", "1"].map(|topic| value(&metrics, "messages_in_total", topic))
+    });
+    assert_eq!(counts, [[2, 0], [2, 1]]);
+}
+
+#[test]
+fn evicted_segments_count_in_the_log_but_not_on_disk() {
+    let dir = directory();
+    let launcher =
+        launch::broker(dir.path().join("data")).arg("--tier").arg(dir.path().join("cold"));
+    let program = launcher.flags("--metrics 127.0.0.1:0 --tier-local-bytes 0").start();
+    let (mut client, payload) = (log_in(&program), "x".repeat(LARGE));
+    create(&mut client, 1, &block(&[("segment_size", "1MiB"), ("durability", "persisted")]));
+    (0..9).for_each(|_| assert_eq!(send(&mut client, &to(0), &[&payload]).status(), 0));
+    let [log, _] = until("one local segment", || sizes(program.http()), |it| it[1] <= 1 << 20);
+    assert_eq!(log, 9 * batch(&[&payload]).len());
+}
+
+#[test]
+fn the_leader_of_a_cluster_counts_sends_and_polls() {
+    let mut nodes = Nodes::new();
+    nodes.form(1);
+    nodes.create(1, &[]);
+    nodes.send_all(0..1, 0);
+    assert_eq!(nodes.consume(0), (vec![0], 0));
+    let bytes = batch(&[&label(0)]).len();
+    assert_eq!(
+        (traffic(nodes.http(0), "0"), sizes(nodes.http(0))[0]),
+        ([1, bytes, 1, bytes], bytes)
+    );
+}
