@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Sourced by scripts/test-containers.sh: a private Docker engine, and base images that need no registry.
 # Debian's packages are unpacked below target/docker, because installing them would start services.
-tools=$PWD/target/docker
+tools=$(realpath -m target/docker) # runc refuses a path with a symbolic link
 compose_version=5.5.1
 PATH=$tools/engine/usr/bin:$tools/engine/usr/sbin:$PATH:/usr/sbin
 

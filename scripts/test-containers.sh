@@ -29,7 +29,7 @@ if [ -z "${CORELOG_CONTAINERS_SCRATCH:-}" ]; then
   CORELOG_CONTAINERS_SCRATCH=$scratch setpriv --pdeathsig KILL \
     unshare --net --pid --kill-child --mount-proc scripts/test-containers.sh "$bin" </dev/null &
   # If the script is interrupted, killing the child of unshare ends every process in the namespaces.
-  trap 'for job in $(jobs -pr); do pkill -KILL --parent "$job" || true; done; wait; remove_engine "$scratch"' EXIT
+  trap 'jobs -pr | xargs -r pkill -KILL --parent || true; wait; remove_engine "$scratch"' EXIT
   wait $!
   exit
 fi
