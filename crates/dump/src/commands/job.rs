@@ -52,7 +52,7 @@ pub(crate) struct Job {
 }
 
 enum Task {
-    Ls { found: Found, json: bool, wide: bool },
+    Ls { args: LsArgs, wide: bool },
     Show { found: Found, rows: Rows },
     Hex { found: Found, target: Target, look: Look },
     Follow { path: PathBuf, topics: TopicArgs, from: From, rows: Rows },
@@ -95,9 +95,7 @@ impl Job {
         };
         let warnings = select.map(|select| select.warnings(now_us())).unwrap_or_default();
         let task = match args.command {
-            Command::Ls(LsArgs { paths, topics, json }) => {
-                Task::Ls { found: topics.discover(&paths, Accept::Streams), json, wide: args.wide }
-            }
+            Command::Ls(ls) => Task::Ls { args: ls, wide: args.wide },
             Command::Show(show) => Task::Show {
                 found: show.topics.discover(&show.paths, Accept::Streams),
                 rows: Rows {
@@ -152,10 +150,7 @@ impl Job {
             session.say(warning)?;
         }
         match self.task {
-            Task::Ls { found, json, wide } => {
-                let partitions = announced(session, found)?;
-                ls::run(session, &partitions, json, wide)
-            }
+            Task::Ls { args, wide } => ls::run(session, &args, wide),
             Task::Show { found, rows } => {
                 let partitions = announced(session, found)?;
                 show::run(session, &partitions, rows)

@@ -16,6 +16,9 @@ use crate::scan::records::content;
 /// A million partitions take about a fifth of this.
 const BYTES_MAX: u64 = 512 << 20;
 
+/// How often a catalog that keeps changing is read.
+const READS_MAX: usize = 50;
+
 /// The versions that the engine opens.
 const VERSIONS: RangeInclusive<u64> = 2..=5;
 
@@ -57,8 +60,20 @@ pub(crate) fn read(path: &Path, is_live: bool) -> Result<Catalog, String> {
     if is_live { Ok(Catalog::default()) } else { query(bytes, check) }
 }
 
+/// The bytes of a catalog that may be in use. Two equal copies show that no engine wrote in between,
+/// so the copy is what a crash would leave, and it opens at its last commit.
+pub(super) fn stable_copy(path: &Path) -> Result<Vec<u8>, String> {
+    let mut bytes = copy(path)?;
+    for _ in 1..READS_MAX {
+        if std::mem::replace(&mut bytes, copy(path)?) == bytes {
+            return Ok(bytes);
+        }
+    }
+    Err("changes too often to be read".to_owned())
+}
+
 /// The bytes of the catalog at `path`.
-pub(super) fn copy(path: &Path) -> Result<Vec<u8>, String> {
+fn copy(path: &Path) -> Result<Vec<u8>, String> {
     match content(path, BYTES_MAX) {
         Ok(Some(bytes)) if bytes.starts_with(b"redb") => Ok(bytes),
         Ok(Some(_)) => Err("is not a catalog".to_owned()),

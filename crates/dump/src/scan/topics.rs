@@ -11,8 +11,6 @@ use crate::output::names::Names;
 use crate::scan::catalog::{self, Catalog};
 use crate::scan::durable::Durable;
 
-/// How often a catalog that keeps changing is read.
-const READS_MAX: usize = 50;
 const RECORD_VERSION: [u8; 2] = 2_u16.to_le_bytes();
 
 /// The topics of one data directory.
@@ -24,16 +22,9 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    /// Reads the catalog at `path` without a lock. Two equal copies show that no engine wrote in
-    /// between, so the copy is what a crash would leave, and it opens at its last commit.
+    /// Reads the catalog at `path` without a lock.
     pub(crate) fn read(path: &Path) -> Result<Topics, String> {
-        let mut bytes = catalog::copy(path)?;
-        for _ in 1..READS_MAX {
-            if std::mem::replace(&mut bytes, catalog::copy(path)?) == bytes {
-                return catalog::query(bytes, Topics::from_tables);
-            }
-        }
-        Err("changes too often to be read".to_owned())
+        catalog::query(catalog::stable_copy(path)?, Topics::from_tables)
     }
 
     fn from_tables(read: &ReadTransaction) -> Result<Topics, Box<dyn Error>> {

@@ -1,10 +1,21 @@
 //! `diff`: equal logs in any files, and the name of the first difference.
 
+use std::fs;
+use std::io::Read;
 use std::path::Path;
+use std::process::Stdio;
 
-use serde_json::Value;
+use corelog::{Ack, Message, PartitionId, TopicConfig};
+use corelog_format::{Manifest, Mark, TieredManifest, gap_file_name, segment_file_name};
+use corelog_testkit::wait::until;
+use serde_json::{Value, json};
 
-use crate::support::{Ran, Scratch, Segment, dump, real_log, real_partition};
+use crate::names::written;
+use crate::schema::assert_fits;
+use crate::support::{Ran, Scratch, Segment, binary, dump, real_log, real_partition};
+
+#[path = "ls.rs"]
+mod ls;
 
 fn diff(a: &Path, b: &Path) -> Ran {
     dump([Path::new("diff"), Path::new("--json"), a, b])
@@ -95,4 +106,146 @@ fn what_cannot_be_compared() {
     Segment::new(1, 0, &[1]).write(&scratch, "streams/0/topics/0/partitions/1");
     assert!(diff(scratch.path(), &a).expect(2).err.contains("one on each side"));
     diff(&a, &scratch.path().join("missing.log")).expect(2);
+}
+
+fn shared(flags: &[&str], a: &Path, b: &Path) -> Ran {
+    let words = ["diff", "--shared"].iter().chain(flags).map(Path::new);
+    dump(words.chain([a, b]))
+}
+
+#[test]
+fn logs_that_only_share_an_id_are_not_compared() {
+    let ((data, engine), backup) = (written(false), Scratch::new());
+    let (client, catalog) = (engine.client(), engine.client().catalog());
+    client.backup(backup.path()).wait().unwrap();
+    let config = || TopicConfig { partitions: 2, ..TopicConfig::default() };
+    catalog.delete_topic("shop", "orders").wait().unwrap();
+    catalog.create_topic("shop", "refunds", config()).wait().unwrap();
+    catalog.purge_topic("shop", "0").wait().unwrap();
+    catalog.remove_partitions("lab", "runs", 1).wait().unwrap();
+    catalog.add_partitions("lab", "runs", 1).wait().unwrap();
+    catalog.delete_topic("lab", "orders").wait().unwrap();
+    catalog.create_topic("lab", "orders", config()).wait().unwrap();
+    for (stream, topic) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let id = PartitionId::new(stream, topic, 1);
+        client.append_messages(id, [Message::new(b"new")], Ack::Durable).wait().unwrap();
+    }
+    let document = shared(&["--json"], data.path(), backup.path()).expect(0).json();
+    assert_fits(&document, "diff");
+    let partitions = document["partitions"].as_array().unwrap();
+    let (topics, purged) = ("different_topics", "purged");
+    assert_eq!(
+        Value::from_iter(partitions.iter().map(|it| it["skipped"].clone())),
+        json!([topics, topics, purged, purged, null, "different_partitions", topics, topics])
+    );
+    let text = "different topics with the same id, shop/refunds in A and shop/orders in B";
+    for level in ["", "streams/0/topics/0/partitions/1"] {
+        let (a, b) = (data.path().join(level), backup.path().join(level));
+        assert!(shared(&[], &a, &b).expect(0).out.contains(text));
+        assert!(dump([Path::new("diff"), &a, &b]).expect(1).out.contains(text));
+    }
+
+    // Another broker's data, and a directory in the wrong place, are real differences.
+    let (other, _engine) = written(false);
+    assert!(shared(&[], other.path(), backup.path()).expect(1).out.contains("differ in 8 of 8"));
+    let partition = |topic| backup.path().join(format!("streams/1/topics/{topic}/partitions/0"));
+    for name in ["manifest", &segment_file_name(0)] {
+        fs::remove_file(partition(0).join(name)).unwrap();
+        fs::copy(partition(1).join(name), partition(0).join(name)).unwrap();
+    }
+    assert!(shared(&[], data.path(), backup.path()).expect(1).out.contains("0 to 0 differ"));
+}
+
+const SPARSE_END: u64 = 179;
+
+/// Stores a manifest for [`sparse_log`].
+fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first_offset: u64) {
+    let mark = Mark { segment: SPARSE_END - 1, next_offset: SPARSE_END, ..Mark::default() };
+    let local = Manifest { sequence: 1, incarnation, first_offset, adopted_end: 0, mark };
+    let slot = TieredManifest { local, log_start }.encode();
+    fs::write(dir.join("new"), slot.repeat(2)).unwrap();
+    fs::rename(dir.join("new"), dir.join("manifest")).unwrap();
+}
+
+/// Writes a log in which every odd offset is an accepted loss, so that reading it prints many notices.
+pub(crate) fn sparse_log(dir: &Path) {
+    fs::create_dir_all(dir).unwrap();
+    for base in (0..SPARSE_END).step_by(2) {
+        fs::write(dir.join(segment_file_name(base)), Segment::new(0, base, &[1]).bytes).unwrap();
+    }
+    fs::write(dir.join(gap_file_name(&(0..SPARSE_END))), "").unwrap();
+    store_manifest(dir, 1, 0, 0);
+}
+
+/// Runs a command on a [`sparse_log`], and calls `meanwhile` while the command is blocked on its
+/// standard error in the middle of that log.
+pub(crate) fn interrupted(words: &str, dir: &Path, meanwhile: impl FnOnce()) -> Ran {
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
+    let child = binary()
+        .current_dir(dir)
+        .args(words.split(' '))
+        .stdout(Stdio::piped())
+        .stderr(writer)
+        .spawn()
+        .unwrap();
+    until("a notice", || rustix::io::ioctl_fionread(&reader).unwrap(), |len| *len > 2048);
+    meanwhile();
+    let mut err = String::new();
+    reader.read_to_string(&mut err).unwrap();
+    let output = child.wait_with_output().unwrap();
+    Ran { code: output.status.code(), out: String::from_utf8(output.stdout).unwrap(), err }
+}
+
+#[test]
+fn segments_that_are_removed_during_the_comparison_are_not_a_difference() {
+    fn remove(dir: &Path, log_start: u64) {
+        store_manifest(dir, 1, log_start, 140);
+        let paths = (0..140).step_by(2).map(|base| dir.join(segment_file_name(base)));
+        paths.for_each(|path| fs::remove_file(path).unwrap());
+    }
+    type Change = fn(&Path);
+    let cases: [(Change, i32, &str); 5] = [
+        (|dir| remove(dir, 140), 0, "138 to 138 are only in B (A no longer retains them)"),
+        (|dir| remove(dir, 0), 0, "0 to 139 were not compared: A has them only in its bucket"),
+        (|dir| fs::remove_dir_all(dir).unwrap(), 0, "deleted during the comparison"),
+        (
+            |dir| {
+                remove(dir, 140);
+                store_manifest(dir, 2, 0, 0);
+            },
+            0,
+            "deleted during the comparison",
+        ),
+        (
+            |dir| {
+                remove(dir, 140);
+                fs::remove_file(dir.join(segment_file_name(150))).unwrap();
+            },
+            1,
+            "offsets 150 to 150 are only in B\n",
+        ),
+    ];
+    let scratch = Scratch::new();
+    sparse_log(&scratch.path().join("b/partitions/0"));
+    for (number, (change, code, text)) in cases.into_iter().enumerate() {
+        let dir = scratch.path().join(format!("{number}/partitions/0"));
+        sparse_log(&dir);
+        let words = format!("diff --shared {number} b");
+        let ran = interrupted(&words, scratch.path(), || change(&dir));
+        assert!(ran.code == Some(code) && ran.out.contains(text), "{number}: {ran:?}");
+    }
+}
+
+#[test]
+fn shared_applies_to_copied_files_and_to_json() {
+    let scratch = Scratch::new();
+    let whole = Segment::new(0, 0, &[2, 3, 1]);
+    let a = scratch.file("a.log", &whole.bytes[..whole.batches[2].start]);
+    let b = scratch.file("b.log", &whole.bytes[whole.batches[1].start..]);
+    assert!(shared(&[], &a, &b).expect(0).out.contains("all 3 compared messages match"));
+    assert_eq!(shared(&["--json"], &a, &a).expect(0).json()["shared_equal"], true);
+    let other = scratch.file("c.log", &Segment::new(0, 2, &[2]).bytes);
+    let out = shared(&["--color", "always"], &a, &other).expect(1).out;
+    assert!(out.contains("\x1b[1;31mlogs differ in 1 of 1"), "{out}");
 }

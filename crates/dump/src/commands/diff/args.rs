@@ -14,7 +14,8 @@ use clap::Args;
 /// offsets and messages that either side has only in its bucket are not compared.
 ///
 /// After retention or new appends, a log differs from its backup. Use --shared to check only that
-/// the messages which both still have are the same.
+/// the messages which both still have are the same. The broker may keep running. A partition that
+/// was purged, or whose id now belongs to another topic, is listed as not compared.
 ///
 /// Example: corelog-dump diff /var/lib/corelog /srv/corelog/monday
 #[derive(Debug, Args)]
@@ -26,7 +27,7 @@ pub(crate) struct DiffArgs {
     #[arg(value_name = "B")]
     pub(crate) b: PathBuf,
     /// Do not count offsets as a difference if they are before the start or after the end of the
-    /// other log. They are still listed.
+    /// other log, or if their partition was created, purged or deleted. They are still listed.
     #[arg(long)]
     pub(crate) shared: bool,
     /// Print one JSON document instead of text.

@@ -1,78 +1,57 @@
-//! Compares the messages of two directories of partitions, such as a data directory and its backup.
-//!
-//! Batches are matched by offset. Each is verified, so equal headers, which include the checksum,
-//! mean equal messages.
+//! Compares two directories of partitions, such as a data directory and its backup, and reports on
+//! each pair.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::io::Write;
-use std::ops::Range;
 use std::path::Path;
 
 use serde::Serialize;
 use serde_json::json;
 
 use super::args::DiffArgs;
-use super::unread::{Evicted, compare_gaps};
-use crate::commands::topic_args::CATALOG_FILE;
+use super::bytes::{self, Compared};
+use super::offsets::{self, Comparison, Difference, Kind, Outside};
 use crate::failure::{Failure, Shown};
 use crate::output::fold::Folded;
 use crate::output::json;
 use crate::output::names::Names;
+use crate::output::style::{Colour, Style};
 use crate::output::units::Count;
-use crate::scan::cursor::Cursor;
-use crate::scan::records::data_dir;
-use crate::scan::select::Selection;
-use crate::scan::tiered::local_manifest;
-use crate::scan::visit::Order;
+use crate::scan::identity::Replacement;
+use crate::scan::journal::set::Journals;
+use crate::scan::watch::{Outcome, Watch};
 use crate::session::Session;
 use crate::source::discover::Partition;
 
-/// Ranges that are listed per partition.
-const LISTED_MAX: usize = 1_000;
+/// A partition of A and the one of B.
+type Pair<'a> = [Option<&'a Partition>; 2];
 
 /// The partitions of A and B by their relative path.
-pub(super) type Pairs<'a> = BTreeMap<&'a Path, [Option<&'a Partition>; 2]>;
+pub(super) type Pairs<'a> = BTreeMap<&'a Path, Pair<'a>>;
 
+/// Why the messages of a pair were not compared with each other.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-enum Kind {
-    OnlyInA,
-    OnlyInB,
-    Different,
+enum Skipped {
+    DifferentTopics,
+    DifferentPartitions,
+    Purged,
+    DifferentIncarnations,
+    ReplacedDuringRun,
 }
 
-/// Why the other side lacks some offsets although it has lost nothing.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Outside {
-    BeforeStart,
-    AfterEnd,
-    /// The search for partitions reports a directory that the catalog requires.
-    NoPartition,
-}
-
+/// The result for one pair.
 #[derive(Serialize)]
-struct Difference {
-    kind: Kind,
-    from: u64,
-    to: u64,
-    #[serde(skip)]
-    outside: Option<Outside>,
-}
-
-#[derive(Default, Serialize)]
-struct Comparison<'a> {
+struct Report<'a> {
     path: String,
     #[serde(flatten)]
     names: Option<&'a Names>,
-    identical_messages: u64,
-    identical_bytes: u64,
-    differences: Vec<Difference>,
-    more_differences: bool,
-    not_compared: Vec<Evicted>,
-    /// Whether the logs differ at an offset that both should have.
+    #[serde(flatten)]
+    comparison: Comparison,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<Skipped>,
     #[serde(skip)]
-    has_conflict: bool,
+    pair: Pair<'a>,
 }
 
 /// Pairs the partitions, if both paths are directories at the same level above them.
@@ -91,45 +70,45 @@ pub(super) fn pair<'a>(sides: [(&Path, &'a [Partition]); 2]) -> Option<Pairs<'a>
 
 pub(super) fn run(
     session: &mut Session,
+    watch: &mut Watch<'_>,
     pairs: &Pairs<'_>,
     args: &DiffArgs,
 ) -> Result<(), Failure> {
     let (mut all, mut first) = (Vec::new(), None);
     for (path, pair) in pairs {
-        let comparison = compare(session, path, *pair)?;
-        if !comparison.differences.is_empty() {
-            first = first.or(pair[0].zip(pair[1]));
-        }
-        if !args.json {
-            // A single log is reported in the same form at every directory level.
-            if let Some((a, b)) = first.filter(|_| pairs.len() == 1 && comparison.has_conflict)
-                && super::start_together(a, b)
-                && let (bytes, Some((a, b))) = super::compare(session, a, b)?
-            {
-                super::as_text(session, bytes, &a, &b)?;
+        let report = compare(session, watch, path, *pair)?;
+        if args.json {
+            if first.is_none() && !report.comparison.differences.is_empty() {
+                first = first_difference(session, watch, *pair, false)?;
             }
-            comparison.print(session)?;
+        } else {
+            // A single log is reported in the same form at every directory level.
+            if pairs.len() == 1
+                && report.comparison.has_conflict
+                && let Some((bytes, Some((a, b)))) = first_difference(session, watch, *pair, true)?
+            {
+                bytes::as_text(session, bytes, &a, &b)?;
+            }
+            report.print(session)?;
         }
-        all.push(comparison);
+        all.push(report);
     }
-    let is_sound = session.is_clean() && !all.iter().any(|it| it.has_conflict);
-    let differing = all.iter().filter(|it| !it.differences.is_empty()).count();
-    if !is_sound || differing > 0 && !args.shared {
+    let comparisons = || all.iter().map(|it| &it.comparison);
+    let is_sound = session.is_clean();
+    let differing = comparisons().filter(|it| !it.differences.is_empty()).count();
+    if differing > 0 && !args.shared {
         session.damage();
     }
-    let is_equal = is_sound && differing == 0 && all.iter().all(|it| it.not_compared.is_empty());
-    let bytes = all.iter().map(|it| it.identical_bytes).sum();
+    let is_equal = is_sound && differing == 0 && all.iter().all(Report::is_complete);
+    let bytes = comparisons().map(|it| it.identical_bytes).sum();
     if args.json {
-        let mut document = match first {
-            Some((a, b)) => super::document(&super::compare(session, a, b)?),
-            None => super::document(&(bytes, None)),
-        };
+        let mut document = bytes::document(&first.unwrap_or((bytes, None)));
         document["equal"] = json!(is_equal);
         if let [only] = &all[..]
             && only.path.is_empty()
-            && !only.not_compared.is_empty()
+            && !only.comparison.not_compared.is_empty()
         {
-            document["not_compared"] = json!(only.not_compared);
+            document["not_compared"] = json!(only.comparison.not_compared);
         }
         document["shared_equal"] = json!(is_sound);
         document["partitions"] = json!(all);
@@ -138,111 +117,87 @@ pub(super) fn run(
     if is_equal && all.len() == 1 {
         return Ok(writeln!(session.out, "identical, {bytes} bytes")?);
     }
-    let messages: u64 = all.iter().map(|it| it.identical_messages).sum();
+    let messages: u64 = comparisons().map(|it| it.identical_messages).sum();
     let partitions = Count(all.len() as u64, "partition");
     let matching = format!("{partitions}; {messages} messages match");
-    let verdict = match differing {
+    let mut verdict = match differing {
         0 if is_equal => format!("identical logs in {matching}"),
         _ if is_sound && messages == 0 => format!("no messages to compare in {partitions}"),
         _ if is_sound => format!("all {messages} compared messages match in {partitions}"),
         0 => format!("incomplete comparison of {matching}"),
         count => format!("logs differ in {count} of {matching}"),
     };
-    writeln!(session.out, "{verdict}")?;
+    let skipped = all.iter().filter(|it| it.skipped.is_some()).count() as u64;
+    if skipped > 0 && !is_equal {
+        verdict += &format!("; {} not compared", Count(skipped, "partition"));
+    }
+    let style = if is_sound { Style::default() } else { session.style };
+    writeln!(session.out, "{}", style.paint(Colour::Bad, verdict))?;
     if is_sound && !session.is_clean() {
         session.say("the logs cover different offsets; with --shared, that is not a difference")?;
     }
     Ok(())
 }
 
-/// The offsets that a log must have at least, locally or in its bucket.
-fn retained(partition: &Partition) -> Range<u64> {
-    let has_catalog = || data_dir(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
-    match local_manifest(&partition.dir).filter(|_| partition.whole) {
-        Some(manifest) => manifest.log_start..manifest.local.mark.next_offset,
-        // An engine's log has lost its manifest, so nothing shows where it should start and end.
-        None if partition.whole && !partition.segments.is_empty() && has_catalog() => 0..u64::MAX,
-        None => super::first_base(partition).map_or(0..0, |base| base..base),
-    }
-}
-
 fn compare<'a>(
     session: &mut Session,
+    watch: &mut Watch<'_>,
     path: &Path,
-    pair: [Option<&'a Partition>; 2],
-) -> Result<Comparison<'a>, Failure> {
-    let names = pair.into_iter().find_map(|side| side?.names.as_deref());
-    let mut result =
-        Comparison { path: path.to_string_lossy().into(), names, ..Comparison::default() };
-    let everything = Selection::everything();
-    let mut cursors = pair.map(|side| Some(Cursor::new(side?, &everything, Order::Forwards, 2)));
-    let mut next = |side: usize| cursors[side].as_mut().map_or(Ok(None), |it| it.next(session));
-    let evicted = pair.map(|side| {
-        let manifest = side.and_then(|it| local_manifest(&it.dir));
-        manifest.map_or(0..0, |it| it.log_start..it.local.first_offset)
-    });
-    let retained = pair.map(|side| side.map_or(0..0, retained));
-    let mut heads = [next(0)?, next(1)?];
-    // Offsets below this are accounted for. The two sides may split them into batches differently.
-    let mut done = 0;
-    while heads.iter().any(Option::is_some) {
-        let [a, b] = heads.each_ref().map(|head| {
-            let offsets = head.as_ref().map_or(u64::MAX..u64::MAX, |it| it.offsets());
-            offsets.start.max(done)..offsets.end
-        });
-        let (kind, offsets, in_other_bucket) = match a.start.cmp(&b.start) {
-            Ordering::Less => {
-                (Kind::OnlyInA, a.start..a.end.min(b.start), evicted[1].contains(&a.start))
-            }
-            Ordering::Greater => {
-                (Kind::OnlyInB, b.start..b.end.min(a.start), evicted[0].contains(&b.start))
-            }
-            Ordering::Equal => (Kind::Different, a.start..a.end.min(b.end), false),
-        };
-        let other = usize::from(kind == Kind::OnlyInA);
-        let outside = if pair[other].is_none() {
-            Some(Outside::NoPartition)
-        } else if kind != Kind::Different && offsets.end <= retained[other].start {
-            Some(Outside::BeforeStart)
-        } else {
-            let has_ended = heads[other].is_none() && offsets.start >= retained[other].end;
-            has_ended.then_some(Outside::AfterEnd)
-        };
-        done = done.max(offsets.end);
-        match &heads {
-            [Some(a), Some(b)] if a.header == b.header => {
-                result.identical_messages += u64::from(a.header.message_count);
-                result.identical_bytes += a.header.batch_length;
-            }
-            _ if in_other_bucket || offsets.is_empty() => {}
-            _ => result.add(kind, offsets, outside),
-        }
-        for (side, head) in heads.iter_mut().enumerate() {
-            if head.as_ref().is_some_and(|it| it.offsets().end <= done) {
-                *head = next(side)?;
-            }
-        }
+    pair: Pair<'a>,
+) -> Result<Report<'a>, Failure> {
+    for partition in pair.into_iter().flatten() {
+        Journals::around(session, partition)?.tell_losses(session)?;
     }
-    compare_gaps(session, pair);
-    Ok(Comparison { not_compared: Evicted::of(pair), ..result })
+    let replacement = pair[0].zip(pair[1]).and_then(|(a, b)| watch.replacement(a, b));
+    let mut skipped = replacement.map(|it| match it {
+        Replacement::Topic => Skipped::DifferentTopics,
+        Replacement::Partition => Skipped::DifferentPartitions,
+        Replacement::Purge => Skipped::Purged,
+        Replacement::Unspecified => Skipped::DifferentIncarnations,
+    });
+    // A side that is replaced meanwhile is dropped, and the other one is read alone.
+    let mut remaining = pair;
+    let comparison = loop {
+        let outcome =
+            watch.read(session, remaining, |session, [a, b]| match replacement {
+                Some(_) => Ok(offsets::compare(session, [a, None])?
+                    .join(offsets::compare(session, [None, b])?)),
+                None => offsets::compare(session, [a, b]),
+            })?;
+        match outcome {
+            Outcome::Read(comparison) => break comparison,
+            Outcome::Replaced(side) => {
+                (remaining[side], skipped) = (None, Some(Skipped::ReplacedDuringRun))
+            }
+        }
+    };
+    let names = pair.into_iter().find_map(|side| side?.names.as_deref());
+    Ok(Report { path: path.to_string_lossy().into(), names, comparison, skipped, pair })
 }
 
-impl Comparison<'_> {
-    fn add(
-        &mut self,
-        kind: Kind,
-        Range { start: from, end: to }: Range<u64>,
-        outside: Option<Outside>,
-    ) {
-        self.has_conflict |= outside.is_none();
-        let is_full = self.differences.len() == LISTED_MAX;
-        match self.differences.last_mut() {
-            Some(last) if (last.kind, last.to, last.outside) == (kind, from, outside) => {
-                last.to = to
-            }
-            _ if is_full => self.more_differences = true,
-            _ => self.differences.push(Difference { kind, from, to, outside }),
+/// The first byte in which the segments of `pair` differ, if both exist long enough to be read. With
+/// `only_if_aligned`, they must also start at the same offset.
+fn first_difference(
+    session: &mut Session,
+    watch: &mut Watch<'_>,
+    pair: Pair<'_>,
+    only_if_aligned: bool,
+) -> Result<Option<Compared>, Failure> {
+    let outcome = watch.read(session, pair, |session, pair| match pair {
+        [Some(a), Some(b)]
+            if !only_if_aligned || bytes::start_together(&a.partition, &b.partition) =>
+        {
+            bytes::compare(session, &a.partition, &b.partition)
         }
+        _ => Ok(None),
+    })?;
+    Ok(if let Outcome::Read(compared) = outcome { compared } else { None })
+}
+
+impl Report<'_> {
+    /// Whether every message of both sides was read.
+    fn is_complete(&self) -> bool {
+        self.comparison.not_compared.is_empty() && self.skipped != Some(Skipped::ReplacedDuringRun)
     }
 
     fn print(&self, session: &mut Session) -> Result<(), Failure> {
@@ -252,13 +207,17 @@ impl Comparison<'_> {
             true => writeln!(session.out, "{details}"),
             false => writeln!(session.out, "{}", Folded(subject.clone(), details)),
         };
-        for Difference { kind, from, to, outside } in &self.differences {
+        if let Some(skipped) = self.skipped {
+            print(format!("not compared: {}", self.describe(skipped)))?;
+        }
+        for Difference { kind, from, to, outside } in &self.comparison.differences {
             let (what, other) = match kind {
                 Kind::OnlyInA => ("are only in A", "B"),
                 Kind::OnlyInB => ("are only in B", "A"),
                 Kind::Different => ("differ", ""),
             };
             let why = match outside {
+                _ if self.skipped.is_some() => format!(" ({other} does not have this log)"),
                 Some(Outside::BeforeStart) => format!(" ({other} no longer retains them)"),
                 Some(Outside::AfterEnd) => format!(" ({other} ends before them)"),
                 Some(Outside::NoPartition) => format!(" ({other} has no such partition)"),
@@ -266,12 +225,34 @@ impl Comparison<'_> {
             };
             print(format!("offsets {from} to {} {what}{why}", to - 1))?;
         }
-        for evicted in &self.not_compared {
+        for evicted in &self.comparison.not_compared {
             print(evicted.to_string())?;
         }
-        if self.more_differences {
+        if self.comparison.more_differences {
             print("further differences are not listed".to_owned())?;
         }
         Ok(())
+    }
+
+    fn describe(&self, skipped: Skipped) -> String {
+        let text = match (skipped, self.pair.map(|side| side?.names.as_ref())) {
+            (Skipped::DifferentTopics, [Some(a), Some(b)]) if a.to_string() != b.to_string() => {
+                return format!("different topics with the same id, {a} in A and {b} in B");
+            }
+            (Skipped::DifferentTopics, _) => {
+                "different topics; one was deleted, and the other got its id"
+            }
+            (Skipped::DifferentPartitions, _) => {
+                "different partitions; one was removed, and the other got its id"
+            }
+            (Skipped::Purged, _) => "the topic was purged on one side",
+            (Skipped::DifferentIncarnations, _) => {
+                "the partition was purged, or deleted and created again, on one side"
+            }
+            (Skipped::ReplacedDuringRun, _) => {
+                "the partition was created, purged or deleted during the comparison"
+            }
+        };
+        text.to_owned()
     }
 }

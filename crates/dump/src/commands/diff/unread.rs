@@ -1,12 +1,14 @@
-//! The offsets that `diff` cannot read, because they are evicted or missing.
+//! The offsets that `diff` cannot read, because they are evicted, deleted or missing.
 
 use std::fmt;
+use std::ops::Range;
 
 use serde::Serialize;
 
+use crate::scan::coverage::AcceptedLosses;
 use crate::scan::tiered::local_manifest;
 use crate::session::Session;
-use crate::source::discover::Partition;
+use crate::source::discover::{self, Partition};
 
 /// Offsets that one side has only in its bucket.
 #[derive(Serialize)]
@@ -18,11 +20,13 @@ pub(super) struct Evicted {
 
 impl Evicted {
     pub(super) fn of(pair: [Option<&Partition>; 2]) -> Vec<Evicted> {
-        let evicted = pair.into_iter().zip(['A', 'B']).filter_map(|(partition, side)| {
-            let manifest = local_manifest(&partition.filter(|it| it.whole)?.dir)?;
-            Some(Evicted { side, from: manifest.log_start, to: manifest.local.first_offset })
-        });
-        evicted.filter(|it| it.from < it.to).collect()
+        let sides = pair.into_iter().zip(['A', 'B']);
+        sides.filter_map(|(partition, side)| Evicted::new(side, starts(partition?))).collect()
+    }
+
+    /// Returns `None` for an empty range.
+    pub(super) fn new(side: char, offsets: Range<u64>) -> Option<Evicted> {
+        (!offsets.is_empty()).then_some(Evicted { side, from: offsets.start, to: offsets.end })
     }
 }
 
@@ -33,11 +37,38 @@ impl fmt::Display for Evicted {
     }
 }
 
-/// Counts the gaps that were found in `pair` as damage, unless both sides have the same.
+/// The first retained and the first local offset of a log at this moment. The offsets between them are
+/// only in its bucket. An engine stores both before it deletes a segment, so after a read they explain
+/// every segment that retention or eviction took from it.
+pub(super) fn starts(partition: &Partition) -> Range<u64> {
+    if let Some(manifest) = local_manifest(&partition.dir).filter(|_| partition.whole) {
+        return manifest.log_start..manifest.local.first_offset;
+    }
+    let now = partition.whole.then(|| discover::relisted(&partition.dir)).flatten();
+    let first = now.as_ref().unwrap_or(partition).segments.first();
+    let start = first.and_then(|it| it.named_offset).unwrap_or(0);
+    start..start
+}
+
+/// Counts the gaps that were found in `pair` as damage, unless both sides have the same or retention
+/// explains them.
 pub(super) fn compare_gaps(session: &mut Session, pair: [Option<&Partition>; 2]) {
-    let gaps = session.gaps.as_mut().map(std::mem::take).unwrap_or_default();
-    let [a, b] = pair.map(|side| gaps.get(&side?.dir));
-    if a != b {
-        session.damage();
+    let all = session.gaps.take().unwrap_or_default();
+    let gaps = pair.map(|side| all.get(&side?.dir));
+    for (own, other) in [(0, 1), (1, 0)] {
+        let (Some(partition), Some(found)) = (pair[own], gaps[own]) else { continue };
+        let (start, other_start) =
+            (starts(partition).end, pair[other].map_or(u64::MAX, |it| starts(it).end));
+        let accepted = AcceptedLosses::read(&partition.dir);
+        let is_explained = |gap: &Range<u64>| {
+            // A gap without an end is what followed the mark in a segment that was deleted.
+            let is_deleted = gap.end <= start || gap.end == u64::MAX;
+            // The other side no longer has the offsets around this accepted loss.
+            let was_shared = gap.end <= other_start && accepted.contains(gap);
+            is_deleted || was_shared || gaps[other].is_some_and(|it| it.contains(gap))
+        };
+        if !found.iter().all(is_explained) {
+            session.damage();
+        }
     }
 }

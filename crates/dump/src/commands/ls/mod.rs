@@ -1,36 +1,42 @@
-//! `ls`: one line for each segment. Headers only; `verify` is what checks them.
+//! `ls`: one row per segment, or per topic. It reads only headers; `verify` checks the batches.
 
 pub(crate) mod args;
+mod summary;
 mod table;
+mod usage;
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
 
 use corelog_format::{BatchHeader, FileKind, FormatError, parse_file_name};
 use serde_json::{Value, json};
 
+use self::args::LsArgs;
+use self::summary::Summary;
 use self::table::Table;
+use crate::commands::job::announced;
 use crate::failure::{Failure, Shown};
-use crate::output::json;
+use crate::output::json::{self, Out};
 use crate::scan::coverage::Coverage;
 use crate::scan::durable::Durable;
 use crate::scan::headers::{Hopped, each_header};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::journal::backlog::Backlog;
+use crate::scan::journal::set::Journals;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
+use crate::scan::watch::{Outcome, Snapshot, Watch, without_vanished};
 use crate::session::Session;
 use crate::source::Source;
-use crate::source::discover::{Partition, Segment};
+use crate::source::discover::{Accept, Partition, Segment};
 
 /// The version of the document.
 const SCHEMA: u64 = 1;
 
 /// What the headers of one segment add up to.
 #[derive(Debug)]
-struct Listed<'a> {
-    partition: &'a Partition,
-    segment: &'a Segment,
+struct Listed {
+    segment: Segment,
     sealed: bool,
     held: bool,
     bytes: u64,
@@ -44,78 +50,118 @@ struct Listed<'a> {
     broken: Option<FormatError>,
 }
 
-/// Lists the segments of all partitions. Memory grows only with the journals.
-pub(crate) fn run(
-    session: &mut Session,
-    partitions: &[Partition],
-    json: bool,
-    wide: bool,
-) -> Result<(), Failure> {
-    let mut table = Table::new(partitions, wide, session.style);
-    if json {
-        write!(session.out, "{{\"schema\":{SCHEMA},\"segments\":[")?;
-    } else if partitions.iter().any(|partition| !partition.segments.is_empty()) {
-        table.title(&mut session.out)?;
+/// The content of one partition.
+#[derive(Default)]
+struct Listing {
+    segments: Vec<Listed>,
+    backlog: Backlog,
+}
+
+/// Lists the selected partitions.
+pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<(), Failure> {
+    let found = without_vanished(args.topics.discover(&args.paths, Accept::Streams), &args.paths);
+    let homes = found.homes.clone();
+    let partitions = announced(session, found)?;
+    let mut watch = Watch::new(&partitions);
+    let mut summary = args.summary.then(Summary::default);
+    let mut output = match args.json {
+        true => Output::Json { is_empty: true, backlogs: Vec::new() },
+        false if args.summary => Output::SummaryOnly,
+        false => Output::Table(Table::new(&partitions, wide, session.style)),
+    };
+    output.begin(&mut session.out, &partitions)?;
+    for partition in &partitions {
+        Journals::around(session, partition)?.tell_losses(session)?;
+        let outcome = watch.read(session, [Some(partition)], |session, [snapshot]| {
+            snapshot.map_or(Ok(Listing::default()), |it| read(session, it))
+        })?;
+        let Outcome::Read(listing) = outcome else {
+            let dir = Shown(&partition.dir);
+            session
+                .say(format_args!("{dir}: not listed; it was just created, purged or deleted"))?;
+            continue;
+        };
+        output.partition(&mut session.out, partition, &listing)?;
+        if let Some(summary) = &mut summary {
+            summary.add(session, partition, &listing)?;
+        }
     }
-    let mut separator = "\n";
-    let mut backlogs = Vec::new();
-    for partition in partitions {
-        let backlog = Backlog::checked(session, partition, &(0..u64::MAX))?;
-        let mut coverage =
-            Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
-        let durable = Durable::read(&partition.dir).map_or(Durable::nothing(), |(it, _)| it);
-        for segment in &partition.segments {
-            let listed = look(session, partition, segment, &durable);
-            let counted = listed.as_ref().ok().filter(|it| it.broken.is_none());
-            coverage.segment(session, segment, counted.map(|it| it.messages))?;
-            let listed = match listed {
-                Ok(listed) => listed,
-                Err(failure) => {
-                    session.fail_of(segment, failure)?;
-                    continue;
+    if let Some(summary) = &mut summary {
+        for partition in args.topics.unused(&args.paths, &partitions) {
+            summary.add(session, &partition, &Listing::default())?;
+        }
+        summary.finish(session, &homes)?;
+    }
+    Ok(output.end(session, summary, wide)?)
+}
+
+/// Where the rows of segments go.
+enum Output {
+    Table(Table),
+    Json { is_empty: bool, backlogs: Vec<Value> },
+    SummaryOnly,
+}
+
+impl Output {
+    fn begin(&self, out: Out<'_>, partitions: &[Partition]) -> io::Result<()> {
+        match self {
+            Output::Json { .. } => write!(out, "{{\"schema\":{SCHEMA},\"segments\":["),
+            Output::Table(table) if partitions.iter().any(|it| !it.segments.is_empty()) => {
+                table.title(out)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn partition(
+        &mut self,
+        out: Out<'_>,
+        partition: &Partition,
+        listing: &Listing,
+    ) -> io::Result<()> {
+        match self {
+            Output::Table(table) => {
+                listing.segments.iter().try_for_each(|it| table.segment(out, partition, it))?;
+                if let Some((journal, extent)) = listing.backlog.extent() {
+                    table.backlog(out, partition, journal, extent)?;
                 }
-            };
-            if json {
-                write!(session.out, "{separator}")?;
-                separator = ",\n";
-                json::write(&mut session.out, &with_names(listed.json(), partition))?;
-            } else {
-                table.segment(&mut session.out, &listed)?;
             }
-            if let Some(why) = listed.broken {
-                session.damage();
-                let (path, end) = (Shown(&segment.path), listed.end);
-                session.say(format_args!(
-                    "{path}: invalid batch at {end}: {why}; run corelog-dump verify for details"
-                ))?;
+            Output::Json { is_empty, backlogs } => {
+                for listed in &listing.segments {
+                    write!(out, "{}", if std::mem::take(is_empty) { "\n" } else { ",\n" })?;
+                    json::write(out, &with_names(listed.json(partition), partition))?;
+                }
+                backlogs.extend(listing.backlog.extent().map(|(journal, extent)| {
+                    let element = json!({
+                        "path": partition.dir.to_string_lossy(),
+                        "partition_id": partition.id,
+                        "journal": journal.to_string_lossy(),
+                        "journal_only": extent,
+                    });
+                    with_names(element, partition)
+                }));
             }
+            Output::SummaryOnly => {}
         }
-        coverage.finish(session)?;
-        match backlog.extent() {
-            Some((journal, extent)) if json => {
-                backlogs.extend_from_slice(if backlogs.is_empty() { b"\n" } else { b",\n" });
-                let element = json!({
-                    "path": partition.dir.to_string_lossy(),
-                    "partition_id": partition.id,
-                    "journal": journal.to_string_lossy(),
-                    "journal_only": extent,
-                });
-                json::write(&mut backlogs, &with_names(element, partition))?;
-            }
-            Some((journal, extent)) => {
-                table.backlog(&mut session.out, partition, journal, extent)?
-            }
-            None => {}
+        Ok(())
+    }
+
+    fn end(self, session: &mut Session, summary: Option<Summary>, wide: bool) -> io::Result<()> {
+        let out = &mut session.out;
+        let Output::Json { backlogs, .. } = self else {
+            return summary.map_or(Ok(()), |it| it.print(out, session.style, wide));
+        };
+        for (index, backlog) in backlogs.iter().enumerate() {
+            write!(out, "{}", if index == 0 { "\n],\"backlogs\":[\n" } else { ",\n" })?;
+            json::write(out, backlog)?;
         }
+        write!(out, "\n]")?;
+        if let Some(summary) = summary {
+            write!(out, ",\"summary\":")?;
+            json::write(out, &summary)?;
+        }
+        writeln!(out, "}}")
     }
-    if !backlogs.is_empty() {
-        write!(session.out, "\n],\"backlogs\":[")?;
-        session.out.write_all(&backlogs)?;
-    }
-    if json {
-        writeln!(session.out, "\n]}}")?;
-    }
-    Ok(())
 }
 
 fn with_names(mut object: Value, partition: &Partition) -> Value {
@@ -126,15 +172,48 @@ fn with_names(mut object: Value, partition: &Partition) -> Value {
     object
 }
 
-/// Looks at one segment.
-fn look<'a>(
+/// Reads the headers of all segments, and reports the offsets that are missing.
+fn read(session: &mut Session, snapshot: &Snapshot) -> Result<Listing, Failure> {
+    let partition = &snapshot.partition;
+    let mut backlog = Backlog::checked(session, partition, &(0..u64::MAX))?;
+    let mut coverage =
+        Coverage::new(partition, &backlog, &Selection::everything(), Order::Forwards);
+    let durable = Durable::read(&partition.dir).map_or(Durable::nothing(), |(it, _)| it);
+    let mut segments = Vec::new();
+    for segment in &partition.segments {
+        let listed = look(session, partition, segment, &durable);
+        let counted = listed.as_ref().ok().filter(|it| it.broken.is_none());
+        coverage.segment(session, segment, counted.map(|it| it.messages))?;
+        if let Ok(Listed { broken: Some(why), end, .. }) = &listed {
+            session.damage();
+            session.say(format_args!(
+                "{}: invalid batch at {end}: {why}; run corelog-dump verify for details",
+                Shown(&segment.path)
+            ))?;
+        }
+        match listed {
+            Ok(listed) => segments.push(listed),
+            Err(failure) => session.fail_of(segment, failure)?,
+        }
+    }
+    coverage.finish(session)?;
+    // Batches that an engine has copied to a segment meanwhile are counted only there.
+    if backlog.is_live {
+        let last = segments.iter().rev().find_map(Listed::last_offset);
+        backlog.records.retain(|(_, record)| Some(record.base_offset) > last);
+    }
+    Ok(Listing { segments, backlog })
+}
+
+/// Reads the headers of one segment.
+fn look(
     session: &mut Session,
-    partition: &'a Partition,
-    segment: &'a Segment,
+    partition: &Partition,
+    segment: &Segment,
     durable: &Durable,
-) -> Result<Listed<'a>, Failure> {
+) -> Result<Listed, Failure> {
     let access = session.access;
-    // Before the log: then it is not ahead of it merely because both grow.
+    // The index is read first, so that it is not ahead of a growing log.
     let mut index = Some(IndexCheck::open(segment, durable, access));
     let mut source = segment.open(access)?;
     let (listed, unreadable) = source.again_if_cut(|source| {
@@ -147,16 +226,15 @@ fn look<'a>(
     Ok(listed)
 }
 
-/// What its headers add up to, and why its index could not be read, if that is so.
-fn count<'a>(
+/// Sums up the headers of a segment. Also returns the error if its index is unreadable.
+fn count(
     source: &mut Source,
-    partition: &'a Partition,
-    segment: &'a Segment,
+    partition: &Partition,
+    segment: &Segment,
     mut index: IndexCheck<'_>,
-) -> Result<(Listed<'a>, Option<Failure>), Failure> {
+) -> Result<(Listed, Option<Failure>), Failure> {
     let mut listed = Listed {
-        partition,
-        segment,
+        segment: segment.clone(),
         sealed: is_sealed(partition, segment),
         held: source.is_live(),
         bytes: 0,
@@ -203,7 +281,7 @@ fn names(dir: &Path) -> impl Iterator<Item = u64> {
     })
 }
 
-impl Listed<'_> {
+impl Listed {
     /// An empty segment still says where it begins, by its name.
     fn base(&self) -> Option<u64> {
         self.first.map(|header| header.base_offset).or(self.segment.named_offset)
@@ -213,17 +291,22 @@ impl Listed<'_> {
         self.last.and_then(|header| header.end_offset()).map(|end| end - 1)
     }
 
+    /// The zeros after the last batch.
+    fn preallocated(&self) -> u64 {
+        if self.broken.is_some() { 0 } else { self.bytes - self.end }
+    }
+
     fn state(&self) -> &'static str {
         if self.sealed { "sealed" } else { "active" }
     }
 
-    fn json(&self) -> Value {
+    fn json(&self, partition: &Partition) -> Value {
         let broken = self.broken.map(
             |why| json!({"position": self.end, "field": why.field, "detail": why.to_string()}),
         );
         self.index.flag(json!({
             "path": self.segment.path.to_string_lossy(),
-            "partition_id": self.partition.id,
+            "partition_id": partition.id,
             "base_offset": self.base(),
             "last_offset": self.last_offset(),
             "first_timestamp": self.first.map(|header| header.base_timestamp),
@@ -234,8 +317,9 @@ impl Listed<'_> {
             "state": self.state(),
             "held": self.held,
             "index": self.index.of_file().word(),
-            "zero_tail": if broken.is_some() { 0 } else { self.bytes - self.end },
+            "zero_tail": self.preallocated(),
             "broken": broken,
+            "message_bytes": self.end,
         }))
     }
 }

@@ -14,6 +14,7 @@ use crate::output::fold::Folded;
 use crate::output::json::Out;
 use crate::output::style::{Colour, Style};
 use crate::output::time::Utc;
+use crate::output::units::Bytes;
 use crate::scan::journal::backlog::Extent;
 use crate::source::discover::Partition;
 
@@ -22,13 +23,15 @@ const TITLES: [&str; 10] = [
     "LAST",
     "FIRST TIME",
     "LAST TIME",
-    "BYTES",
+    "MSG BYTES",
     "BATCHES",
     "MESSAGES",
     "INDEX",
-    "TAIL",
+    "PREALLOC",
     "STATE",
 ];
+/// A larger number does not fit the narrow table, and is rounded.
+const EXACT_TAIL_MAX: u64 = 99_999_999;
 const TOPIC_TITLE: &str = "STREAM/TOPIC";
 /// Longer names shift only their own rows.
 const TOPIC_WIDTH_MAX: usize = 40;
@@ -55,24 +58,29 @@ impl Table {
         writeln!(out, "{}", self.style.paint(Colour::Title, row))
     }
 
-    pub(super) fn segment(&mut self, out: Out<'_>, listed: &Listed<'_>) -> io::Result<()> {
-        let (partition, file) = (listed.partition, &listed.segment.path);
+    pub(super) fn segment(
+        &mut self,
+        out: Out<'_>,
+        partition: &Partition,
+        listed: &Listed,
+    ) -> io::Result<()> {
+        let file = &listed.segment.path;
         // A file gets a heading of its own unless its name follows from its row.
         let is_implied = partition.whole
             && listed.base().is_some_and(|base| file.ends_with(segment_file_name(base)));
         self.heading(out, partition, if is_implied { &partition.dir } else { file })?;
-        let tail = match listed.broken {
-            Some(_) => format!("broken@{}", listed.end),
-            None if listed.end >= listed.bytes => "-".to_owned(),
-            None if self.is_wide => format!("{} zeros", listed.bytes - listed.end),
-            None => "zeros".to_owned(),
+        let tail = match listed.preallocated() {
+            _ if listed.broken.is_some() => format!("broken@{}", listed.end),
+            0 => "-".to_owned(),
+            bytes if self.is_wide || bytes <= EXACT_TAIL_MAX => bytes.to_string(),
+            bytes => Bytes(bytes).to_string().replace(' ', ""),
         };
         let cells = [
             or_dash(listed.base()),
             or_dash(listed.last_offset()),
             or_dash(listed.first.map(|header| self.time(header.base_timestamp))),
             or_dash(listed.last.map(|header| self.time(header.base_timestamp))),
-            listed.bytes.to_string(),
+            listed.end.to_string(),
             listed.batches.to_string(),
             listed.messages.to_string(),
             listed.index.word().to_owned(),
@@ -136,14 +144,14 @@ impl Table {
         });
         if !self.is_wide {
             return format!(
-                "{base:>12} {last:>12} {from:<20} {to:<20} {bytes:>10} {batches:>8} {messages:>9} \
-                 {index:<7} {tail:<5} {state}"
+                "{base:>12} {last:>12} {from:<20} {to:<20} {bytes:>10} {batches:>7} {messages:>8} \
+                 {index:<7} {tail:>8} {state}"
             );
         }
         let topic = self.topic_width.map(|width| format!("{topic:width$} ")).unwrap_or_default();
         format!(
             "{base:>20} {last:>20} {from:<27} {to:<27} {bytes:>12} {batches:>9} {messages:>12} \
-             {index:<7} {tail:<14} {state:<7} {topic}{}",
+             {index:<7} {tail:>14} {state:<7} {topic}{}",
             Shown(file)
         )
     }

@@ -1,0 +1,227 @@
+//! Compares the messages of two logs by offset.
+//!
+//! Each batch is verified, so equal headers, which include the checksum, mean equal messages.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use serde::Serialize;
+
+use super::unread::{Evicted, compare_gaps, starts};
+use crate::commands::topic_args::CATALOG_FILE;
+use crate::failure::Failure;
+use crate::scan::cursor::{Cursor, Entry};
+use crate::scan::records::data_dir;
+use crate::scan::select::Selection;
+use crate::scan::visit::Order;
+use crate::scan::watch::Snapshot;
+use crate::session::Session;
+use crate::source::discover::Partition;
+
+/// Ranges that are listed per partition.
+const LISTED_MAX: usize = 1_000;
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Kind {
+    OnlyInA,
+    OnlyInB,
+    Different,
+}
+
+/// Why the other side lacks some offsets although it has lost nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outside {
+    BeforeStart,
+    AfterEnd,
+    /// The search for partitions reports a directory that the catalog requires.
+    NoPartition,
+}
+
+#[derive(Serialize)]
+pub(super) struct Difference {
+    pub(super) kind: Kind,
+    pub(super) from: u64,
+    pub(super) to: u64,
+    #[serde(skip)]
+    pub(super) outside: Option<Outside>,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Comparison {
+    pub(super) identical_messages: u64,
+    pub(super) identical_bytes: u64,
+    pub(super) differences: Vec<Difference>,
+    pub(super) more_differences: bool,
+    pub(super) not_compared: Vec<Evicted>,
+    /// Whether the logs differ at an offset that both should have.
+    #[serde(skip)]
+    pub(super) has_conflict: bool,
+}
+
+/// One of the two logs.
+struct Side<'a> {
+    partition: &'a Partition,
+    cursor: Cursor<'a>,
+    /// The next batch.
+    head: Option<Entry>,
+    /// The offset that the log must reach at least.
+    end: u64,
+    /// The start of the log, if neither a manifest nor a file name can move it.
+    fixed_start: Option<u64>,
+    /// The result of [`starts`], if it was taken after `head` was read.
+    starts: Option<Range<u64>>,
+    /// The first offset that was skipped because this side had it only in its bucket.
+    first_skipped: u64,
+}
+
+impl<'a> Side<'a> {
+    fn open(
+        session: &mut Session,
+        Snapshot { manifest, partition }: &'a Snapshot,
+        everything: &'a Selection,
+    ) -> Result<Side<'a>, Failure> {
+        let mut cursor = Cursor::new(partition, everything, Order::Forwards, 2);
+        let head = cursor.next(session)?;
+        let has_catalog =
+            || data_dir(&partition.dir).is_some_and(|it| it.join(CATALOG_FILE).exists());
+        let (fixed_start, end) = match (manifest, partition.segments.first()) {
+            (Some(manifest), _) => (None, manifest.local.mark.next_offset),
+            // An engine's log has lost its manifest, so nothing shows where it should start and end.
+            (None, Some(_)) if partition.whole && has_catalog() => (Some(0), u64::MAX),
+            (None, Some(file)) if file.named_offset.is_none() => {
+                (head.as_ref().map(|it| it.offsets().start), 0)
+            }
+            (None, _) => (None, 0),
+        };
+        Ok(Side {
+            partition,
+            cursor,
+            head,
+            end,
+            fixed_start,
+            starts: None,
+            first_skipped: u64::MAX,
+        })
+    }
+
+    fn advance(&mut self, session: &mut Session) -> Result<(), Failure> {
+        (self.head, self.starts) = (self.cursor.next(session)?, None);
+        Ok(())
+    }
+
+    /// Shortens `offsets`, which this side lacks, to those that it lacks for the same reason.
+    fn explain(&mut self, offsets: &mut Range<u64>) -> Absence {
+        let starts = self.starts.get_or_insert_with(|| match self.fixed_start {
+            Some(start) => start..start,
+            None => starts(self.partition),
+        });
+        if offsets.start < starts.start {
+            offsets.end = offsets.end.min(starts.start);
+            Absence::Outside(Outside::BeforeStart)
+        } else if offsets.start < starts.end {
+            offsets.end = offsets.end.min(starts.end);
+            self.first_skipped = self.first_skipped.min(offsets.start);
+            Absence::InBucket
+        } else if self.head.is_none() && offsets.start >= self.end {
+            Absence::Outside(Outside::AfterEnd)
+        } else {
+            Absence::Unexplained
+        }
+    }
+
+    /// The offsets that are only in the bucket, or were when they should have been compared.
+    fn evicted(&self) -> Range<u64> {
+        let now = starts(self.partition);
+        now.start.min(self.first_skipped)..now.end
+    }
+}
+
+enum Absence {
+    Outside(Outside),
+    InBucket,
+    Unexplained,
+}
+
+/// Compares two logs, or lists the offsets of one. A conflict or an unexplained gap counts as damage.
+pub(super) fn compare(
+    session: &mut Session,
+    pair: [Option<&Snapshot>; 2],
+) -> Result<Comparison, Failure> {
+    session.gaps = Some(Default::default());
+    let (mut result, everything) = (Comparison::default(), Selection::everything());
+    let mut open =
+        |side: usize| pair[side].map(|it| Side::open(session, it, &everything)).transpose();
+    let mut sides = [open(0)?, open(1)?];
+    // Offsets below this are accounted for. The two sides may split them into batches differently.
+    let mut done = 0;
+    loop {
+        let heads = sides.each_ref().map(|side| side.as_ref()?.head.as_ref());
+        let identical = match heads {
+            [None, None] => break,
+            [Some(a), Some(b)] if a.header == b.header => Some(a.header),
+            _ => None,
+        };
+        let [a, b] = heads.map(|head| {
+            let offsets = head.map_or(u64::MAX..u64::MAX, Entry::offsets);
+            offsets.start.max(done)..offsets.end
+        });
+        let (kind, mut offsets) = match a.start.cmp(&b.start) {
+            Ordering::Less => (Kind::OnlyInA, a.start..a.end.min(b.start)),
+            Ordering::Greater => (Kind::OnlyInB, b.start..b.end.min(a.start)),
+            Ordering::Equal => (Kind::Different, a.start..a.end.min(b.end)),
+        };
+        if let Some(header) = identical {
+            result.identical_messages += u64::from(header.message_count);
+            result.identical_bytes += header.batch_length;
+        } else if !offsets.is_empty() {
+            let absence = match &mut sides[usize::from(kind == Kind::OnlyInA)] {
+                _ if kind == Kind::Different => Absence::Unexplained,
+                Some(other) => other.explain(&mut offsets),
+                None => Absence::Outside(Outside::NoPartition),
+            };
+            match absence {
+                Absence::Outside(outside) => result.add(kind, &offsets, Some(outside)),
+                Absence::Unexplained => result.add(kind, &offsets, None),
+                Absence::InBucket => {}
+            }
+        }
+        done = done.max(offsets.end);
+        for side in sides.iter_mut().flatten() {
+            if side.head.as_ref().is_some_and(|it| it.offsets().end <= done) {
+                side.advance(session)?;
+            }
+        }
+    }
+    if result.has_conflict {
+        session.damage();
+    }
+    compare_gaps(session, pair.map(|side| Some(&side?.partition)));
+    let named = sides.iter().zip(['A', 'B']);
+    result.not_compared =
+        named.filter_map(|(side, name)| Evicted::new(name, side.as_ref()?.evicted())).collect();
+    Ok(result)
+}
+
+impl Comparison {
+    fn add(&mut self, kind: Kind, offsets: &Range<u64>, outside: Option<Outside>) {
+        let Range { start: from, end: to } = *offsets;
+        self.has_conflict |= outside.is_none();
+        let is_full = self.differences.len() == LISTED_MAX;
+        match self.differences.last_mut() {
+            Some(last) if (last.kind, last.to, last.outside) == (kind, from, outside) => {
+                last.to = to
+            }
+            _ if is_full => self.more_differences = true,
+            _ => self.differences.push(Difference { kind, from, to, outside }),
+        }
+    }
+
+    /// Joins the listings of two logs that were read separately.
+    pub(super) fn join(mut self, other: Comparison) -> Comparison {
+        self.differences.extend(other.differences);
+        self.more_differences |= other.more_differences;
+        self.not_compared.extend(other.not_compared);
+        self
+    }
+}

@@ -1,0 +1,268 @@
+//! `ls --summary`: the size of each topic, and the total.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use corelog_format::JOURNAL_DIR;
+use serde::{Serialize, Serializer};
+
+use super::{Listing, usage};
+use crate::commands::topic_args::CATALOG_FILE;
+use crate::failure::{Failure, Shown};
+use crate::output::fold::Folded;
+use crate::output::json::Out;
+use crate::output::names::Names;
+use crate::output::style::{Colour, Style};
+use crate::output::units::Bytes;
+use crate::scan::tiered::local_manifest;
+use crate::session::Session;
+use crate::source::discover::Partition;
+use crate::source::input::is_stdin;
+
+/// The entries of a data directory that can be large and belong to no topic.
+const SHARED: [&str; 4] = [JOURNAL_DIR, "cluster", "trash", CATALOG_FILE];
+
+const TITLES: [&str; 8] = [
+    "PARTITIONS",
+    "SEGMENTS",
+    "MESSAGES",
+    "MSG BYTES",
+    "PREALLOC",
+    "ON DISK",
+    "JOURNALED",
+    "EVICTED",
+];
+
+/// The sums over some partitions. `schemas/ls.json` describes the fields.
+#[derive(Clone, Copy, Serialize)]
+struct Sums {
+    partitions: u64,
+    segments: u64,
+    messages: u64,
+    message_bytes: u64,
+    preallocated_bytes: u64,
+    disk_bytes: u64,
+    journaled_messages: u64,
+    journaled_bytes: u64,
+    evicted_messages: u64,
+    evicted_bytes: Option<u64>,
+}
+
+#[derive(Serialize)]
+struct Topic {
+    #[serde(serialize_with = "lossy")]
+    path: PathBuf,
+    #[serde(flatten, serialize_with = "names")]
+    names: Option<Arc<Names>>,
+    #[serde(flatten)]
+    sums: Sums,
+}
+
+#[derive(Serialize)]
+struct Shared {
+    #[serde(serialize_with = "lossy")]
+    path: PathBuf,
+    disk_bytes: u64,
+}
+
+#[derive(Default, Serialize)]
+pub(super) struct Summary {
+    topics: Vec<Topic>,
+    total: Sums,
+    shared: Vec<Shared>,
+    /// The index in `topics` by directory, and by whether the catalog lists the partition.
+    #[serde(skip)]
+    rows: HashMap<(PathBuf, bool), usize>,
+    /// The directories that were added, so that one that is named twice counts once.
+    #[serde(skip)]
+    added: HashSet<PathBuf>,
+}
+
+impl Summary {
+    pub(super) fn add(
+        &mut self,
+        session: &mut Session,
+        partition: &Partition,
+        listing: &Listing,
+    ) -> Result<(), Failure> {
+        let Partition { dir, names, .. } = partition;
+        if partition.whole && !self.added.insert(resolved(dir)) {
+            return Ok(());
+        }
+        let (path, sums) = (topic_dir(dir), Sums::of(session, partition, listing)?);
+        let row = *self.rows.entry((resolved(&path), names.is_some())).or_insert_with(|| {
+            self.topics.push(Topic { path, names: names.clone(), sums: Sums::default() });
+            self.topics.len() - 1
+        });
+        self.topics[row].sums.add(sums);
+        self.total.add(sums);
+        Ok(())
+    }
+
+    /// Sorts the topics, and measures the shared files of the data directories `homes`.
+    pub(super) fn finish(
+        &mut self,
+        session: &mut Session,
+        homes: &BTreeSet<PathBuf>,
+    ) -> Result<(), Failure> {
+        self.topics.sort_by_key(|it| Reverse((it.sums.disk_bytes, it.sums.message_bytes)));
+        for path in homes.iter().flat_map(|home| SHARED.map(|name| home.join(name))) {
+            // An empty directory is not worth a line.
+            if path.read_dir().map_or(path.exists(), |mut entries| entries.next().is_some()) {
+                self.shared.push(Shared { disk_bytes: usage::on_disk(session, &path)?, path });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn print(&self, out: Out<'_>, style: Style, is_wide: bool) -> io::Result<()> {
+        let size = |bytes: u64| if is_wide { bytes.to_string() } else { Bytes(bytes).to_string() };
+        let mut uses = HashMap::new();
+        for names in self.topics.iter().filter_map(|it| it.names.as_ref()) {
+            *uses.entry(names.to_string()).or_insert(0) += 1;
+        }
+        let mut rows = vec![(TITLES.map(String::from), "STREAM/TOPIC".to_owned())];
+        rows.extend(self.topics.iter().map(|Topic { path, names, sums }| {
+            let label = match names.as_ref().map(ToString::to_string) {
+                Some(names) if !is_wide && uses[&names] == 1 => names,
+                Some(names) => format!("{names} {}", Shown(path)),
+                None => Shown(path).to_string(),
+            };
+            (sums.cells(size), label)
+        }));
+        rows.push((self.total.cells(size), "total".to_owned()));
+        let widths: [usize; 8] = std::array::from_fn(|column| {
+            rows.iter().map(|(cells, _)| cells[column].len()).max().unwrap_or(0)
+        });
+        for (index, (cells, label)) in rows.iter().enumerate() {
+            let cells = cells.iter().zip(widths).map(|(cell, width)| format!("{cell:>width$}  "));
+            let is_bold = index == 0 || index == rows.len() - 1;
+            let style = if is_bold { style } else { Style::default() };
+            writeln!(out, "{}", style.paint(Colour::Title, String::from_iter(cells) + label))?;
+        }
+        for home in self.shared.chunk_by(|a, b| a.path.parent() == b.path.parent()) {
+            let entries = home.iter().map(|Shared { path, disk_bytes }| {
+                format!("{} {}", path.file_name().unwrap_or_default().display(), size(*disk_bytes))
+            });
+            let subject = "on disk for all topics, not in the total".to_owned();
+            let subject = match home.len() == self.shared.len() {
+                true => subject,
+                false => {
+                    format!("{}: {subject}", Shown(home[0].path.parent().unwrap_or(Path::new(""))))
+                }
+            };
+            writeln!(out, "{}", Folded(subject, Vec::from_iter(entries).join(", ")))?;
+        }
+        Ok(())
+    }
+}
+
+impl Default for Sums {
+    fn default() -> Sums {
+        Sums {
+            partitions: 0,
+            segments: 0,
+            messages: 0,
+            message_bytes: 0,
+            preallocated_bytes: 0,
+            disk_bytes: 0,
+            journaled_messages: 0,
+            journaled_bytes: 0,
+            evicted_messages: 0,
+            evicted_bytes: Some(0),
+        }
+    }
+}
+
+impl Sums {
+    fn of(
+        session: &mut Session,
+        partition: &Partition,
+        listing: &Listing,
+    ) -> Result<Sums, Failure> {
+        let mut sums = Sums { partitions: 1, ..Sums::default() };
+        if let Some((_, extent)) = listing.backlog.extent() {
+            (sums.journaled_messages, sums.journaled_bytes) = (extent.messages, extent.bytes);
+            (sums.messages, sums.message_bytes) = (extent.messages, extent.bytes);
+        }
+        for listed in &listing.segments {
+            sums.segments += 1;
+            sums.messages += listed.messages;
+            sums.message_bytes += listed.end;
+            sums.preallocated_bytes = sums.preallocated_bytes.saturating_add(listed.preallocated());
+            if !partition.whole && !is_stdin(&listed.segment.path) {
+                sums.disk_bytes += usage::on_disk(session, &listed.segment.path)?;
+            }
+        }
+        if partition.whole {
+            sums.disk_bytes = usage::on_disk(session, &partition.dir)?;
+            if let Some(mut manifest) = local_manifest(&partition.dir) {
+                // A segment that was listed and is being evicted counts as local.
+                let first_listed = listing.segments.first().and_then(|it| it.segment.named_offset);
+                let first_local = &mut manifest.local.first_offset;
+                *first_local = first_listed.map_or(*first_local, |it| it.min(*first_local));
+                (sums.evicted_messages, sums.evicted_bytes) =
+                    usage::evicted(&partition.dir, &manifest);
+            }
+        }
+        Ok(sums)
+    }
+
+    fn add(&mut self, other: Sums) {
+        for (sum, value) in [
+            (&mut self.partitions, other.partitions),
+            (&mut self.segments, other.segments),
+            (&mut self.messages, other.messages),
+            (&mut self.message_bytes, other.message_bytes),
+            (&mut self.preallocated_bytes, other.preallocated_bytes),
+            (&mut self.disk_bytes, other.disk_bytes),
+            (&mut self.journaled_messages, other.journaled_messages),
+            (&mut self.journaled_bytes, other.journaled_bytes),
+            (&mut self.evicted_messages, other.evicted_messages),
+        ] {
+            *sum = sum.saturating_add(value);
+        }
+        self.evicted_bytes = self
+            .evicted_bytes
+            .zip(other.evicted_bytes)
+            .map(|(sum, value)| sum.saturating_add(value));
+    }
+
+    fn cells(&self, size: impl Fn(u64) -> String) -> [String; 8] {
+        [
+            self.partitions.to_string(),
+            self.segments.to_string(),
+            self.messages.to_string(),
+            size(self.message_bytes),
+            size(self.preallocated_bytes),
+            size(self.disk_bytes),
+            size(self.journaled_bytes),
+            self.evicted_bytes.map_or_else(|| "unknown".to_owned(), size),
+        ]
+    }
+}
+
+/// The directory of the topic that the partition in `dir` belongs to, or else `dir`.
+fn topic_dir(dir: &Path) -> PathBuf {
+    let spellings = [Ok(dir.to_owned()), std::path::absolute(dir), dir.canonicalize()];
+    let topic = spellings.into_iter().flatten().find_map(|dir| {
+        let topic = dir.parent().filter(|it| it.ends_with("partitions"))?.parent()?;
+        (!topic.as_os_str().is_empty()).then(|| topic.to_owned())
+    });
+    topic.unwrap_or_else(|| dir.to_owned())
+}
+
+fn resolved(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+fn lossy<S: Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S::Error> {
+    path.to_string_lossy().serialize(serializer)
+}
+
+fn names<S: Serializer>(names: &Option<Arc<Names>>, serializer: S) -> Result<S::Ok, S::Error> {
+    names.as_deref().serialize(serializer)
+}

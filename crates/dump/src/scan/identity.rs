@@ -1,0 +1,112 @@
+//! What a catalog records about the identity of its partitions. Ids are reused, so two directories
+//! with the same path may hold unrelated logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::path::Path;
+
+use redb::{ReadTransaction, ReadableTable, TableDefinition, TableError};
+
+use crate::scan::catalog;
+
+/// Why two partitions with the same ids do not hold the same log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replacement {
+    /// The topic or its stream was deleted, and a new one got the id.
+    Topic,
+    /// The partition was removed from its topic, and another was added.
+    Partition,
+    Purge,
+    /// One of the above. A rebuilt catalog has lost the creation times that tell them apart.
+    Unspecified,
+}
+
+/// One partition in a catalog. `docs/format.md` has the positions of the fields.
+#[derive(Clone, Copy)]
+struct Record {
+    incarnation: u64,
+    created_us: u64,
+    topic_created_us: u64,
+}
+
+/// The identities in one catalog.
+pub(super) struct Identities {
+    /// The first incarnation that the catalog issued. Its copies have the same.
+    origin: u64,
+    /// By partition key.
+    partitions: BTreeMap<u64, Record>,
+    /// The keys and incarnations of deleted or purged partitions whose files may remain.
+    tombstones: BTreeSet<(u64, u64)>,
+}
+
+impl Identities {
+    pub(super) fn read(path: &Path) -> Result<Identities, String> {
+        catalog::query(catalog::stable_copy(path)?, Identities::from_tables)
+    }
+
+    fn from_tables(read: &ReadTransaction) -> Result<Identities, Box<dyn Error>> {
+        let meta = read.open_table(TableDefinition::<&str, u64>::new("meta"))?;
+        let origin = meta.get("first_incarnation")?.ok_or("no first incarnation")?.value();
+        let topics = read.open_table(TableDefinition::<u32, &[u8]>::new("topics"))?;
+        let mut partitions = BTreeMap::new();
+        for row in read.open_table(TableDefinition::<u64, &[u8]>::new("partitions"))?.iter()? {
+            let (key, record) = row?;
+            let topic =
+                topics.get((key.value() >> 20) as u32)?.ok_or("a partition has no topic")?;
+            let record = Record {
+                incarnation: number(record.value(), 8)?,
+                created_us: number(record.value(), 16)?,
+                topic_created_us: number(topic.value(), 8)?,
+            };
+            partitions.insert(key.value(), record);
+        }
+        let mut tombstones = BTreeSet::new();
+        match read.open_table(TableDefinition::<(u64, u64), ()>::new("deleted")) {
+            Err(TableError::TableDoesNotExist(_)) => {}
+            table => {
+                for row in table?.iter()? {
+                    tombstones.insert(row?.0.value());
+                }
+            }
+        }
+        Ok(Identities { origin, partitions, tombstones })
+    }
+
+    /// Whether this incarnation of the partition with `key` is being deleted.
+    pub(super) fn has_tombstone(&self, key: u64, incarnation: u64) -> bool {
+        self.tombstones.contains(&(key, incarnation))
+    }
+
+    /// Explains why the partition with `key` has two different `incarnations`, one in each catalog.
+    /// Returns `None` unless each catalog lists its own and both describe the same data directory: a
+    /// misplaced directory or another broker's backup is a real difference.
+    pub(super) fn replacement(
+        &self,
+        other: &Identities,
+        key: u64,
+        incarnations: [u64; 2],
+    ) -> Option<Replacement> {
+        let (ours, theirs) = (self.partitions.get(&key)?, other.partitions.get(&key)?);
+        if [ours.incarnation, theirs.incarnation] != incarnations {
+            None
+        } else if self.origin != other.origin {
+            self.shares_a_partition_with(other).then_some(Replacement::Unspecified)
+        } else if ours.topic_created_us != theirs.topic_created_us {
+            Some(Replacement::Topic)
+        } else if ours.created_us != theirs.created_us {
+            Some(Replacement::Partition)
+        } else {
+            Some(Replacement::Purge)
+        }
+    }
+
+    fn shares_a_partition_with(&self, other: &Identities) -> bool {
+        self.partitions.iter().any(|(key, ours)| {
+            other.partitions.get(key).is_some_and(|theirs| theirs.incarnation == ours.incarnation)
+        })
+    }
+}
+
+fn number(record: &[u8], at: usize) -> Result<u64, Box<dyn Error>> {
+    Ok(u64::from_le_bytes(record.get(at..at + 8).ok_or("a record is too short")?.try_into()?))
+}

@@ -1,0 +1,157 @@
+//! Reads partitions that a running engine may roll, purge or delete at any moment.
+//!
+//! Each partition is listed again just before it is read. What the read reports counts only if the
+//! directory still holds the same log afterwards.
+
+use std::collections::HashMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::SystemTime;
+
+use corelog_format::TieredManifest;
+
+use crate::failure::{Failure, Shown};
+use crate::scan::identity::{Identities, Replacement};
+use crate::scan::journal::set::Journals;
+use crate::scan::records::data_dir;
+use crate::scan::tiered::local_manifest;
+use crate::scan::topics::partition_key;
+use crate::session::Session;
+use crate::source::discover::{self, Found, Partition};
+
+/// Drops the errors about directories below `paths` that were deleted during the search. If the catalog
+/// still requires one, the search reports it as missing.
+pub(crate) fn without_vanished(mut found: Found, paths: &[PathBuf]) -> Found {
+    let is_named = |failure: &Failure| paths.iter().any(|it| Some(it.as_path()) == failure.path());
+    found.failures.retain(|it| !it.is_not_found() || is_named(it));
+    found
+}
+
+/// A partition just before it is read.
+pub(crate) struct Snapshot {
+    /// Read before the segments were listed, so they reach at least to its mark. Named files have none.
+    pub(crate) manifest: Option<TieredManifest>,
+    pub(crate) partition: Partition,
+}
+
+impl Snapshot {
+    fn take(listed: &Partition) -> Snapshot {
+        let (manifest, mut partition) = (manifest(listed), listed.clone());
+        if let Some(now) = listed.whole.then(|| discover::relisted(&listed.dir)).flatten() {
+            partition.segments = now.segments;
+        }
+        Snapshot { manifest, partition }
+    }
+}
+
+/// The result of [`Watch::read`].
+pub(crate) enum Outcome<T> {
+    Read(T),
+    /// The partition at this index was created, purged or deleted after the command began.
+    Replaced(usize),
+}
+
+/// A catalog, if it was readable, and the modification time that its file had before.
+type Cached = (SystemTime, Option<Rc<Identities>>);
+
+/// Remembers which log each directory held when the command began.
+pub(crate) struct Watch<'a> {
+    incarnations: HashMap<&'a Path, Option<u64>>,
+    catalogs: HashMap<PathBuf, Cached>,
+}
+
+impl<'a> Watch<'a> {
+    pub(crate) fn new(partitions: impl IntoIterator<Item = &'a Partition>) -> Watch<'a> {
+        let whole = partitions.into_iter().filter(|it| it.whole);
+        let incarnations = whole.map(|it| (it.dir.as_path(), incarnation(it))).collect();
+        Watch { incarnations, catalogs: HashMap::new() }
+    }
+
+    /// Calls `read` with the present state of the `listed` partitions. It gets a session of its own,
+    /// whose damage and errors do not count if one of the partitions is replaced.
+    pub(crate) fn read<T, const N: usize>(
+        &mut self,
+        session: &mut Session,
+        listed: [Option<&Partition>; N],
+        read: impl FnOnce(&mut Session, [Option<&Snapshot>; N]) -> Result<T, Failure>,
+    ) -> Result<Outcome<T>, Failure> {
+        // Journals are shared and read only once, so their errors must not be discarded.
+        for partition in listed.into_iter().flatten() {
+            Journals::around(session, partition)?;
+        }
+        if let Some(index) = listed.iter().position(|it| it.is_some_and(|it| self.has_changed(it)))
+        {
+            return Ok(Outcome::Replaced(index));
+        }
+        let snapshots = listed.map(|it| it.map(Snapshot::take));
+        // Earlier output comes before the messages. A write error recurs at the next write.
+        let _ = session.out.flush();
+        let mut attempt = Session::new(session.access, session.style);
+        attempt.journals = session.journals.clone();
+        let result = read(&mut attempt, snapshots.each_ref().map(Option::as_ref));
+        // A directory that cannot be moved is emptied in place, and its manifest is deleted last.
+        let is_suspect = result.is_err() || !attempt.is_clean();
+        let mut is_replaced = |it| is_suspect && self.is_being_deleted(it) || self.has_changed(it);
+        if let Some(index) = listed.iter().position(|it| it.is_some_and(&mut is_replaced)) {
+            if let Some(partition) = listed[index].filter(|_| !attempt.is_clean()) {
+                let dir = Shown(&partition.dir);
+                session.say(format_args!("{dir}: it changed; disregard the messages about it"))?;
+            }
+            return Ok(Outcome::Replaced(index));
+        }
+        if attempt.has_failed() {
+            // A failure outranks everything else in the exit code, so its session takes over.
+            std::mem::swap(&mut attempt.out, &mut session.out);
+            *session = attempt;
+        } else if !attempt.is_clean() {
+            session.damage();
+        }
+        result.map(Outcome::Read)
+    }
+
+    /// Why two partitions with the same ids hold different logs, if their catalogs record that they do.
+    pub(crate) fn replacement(&mut self, a: &Partition, b: &Partition) -> Option<Replacement> {
+        let incarnations = [self.first_seen(a)?, self.first_seen(b)?];
+        if incarnations[0] == incarnations[1] {
+            return None;
+        }
+        let key = partition_key(&a.dir).filter(|key| partition_key(&b.dir) == Some(*key))?;
+        self.catalog(a)?.replacement(&*self.catalog(b)?, key, incarnations)
+    }
+
+    fn first_seen(&self, partition: &Partition) -> Option<u64> {
+        self.incarnations.get(partition.dir.as_path()).filter(|_| partition.whole).copied()?
+    }
+
+    fn has_changed(&self, partition: &Partition) -> bool {
+        partition.whole
+            && (incarnation(partition) != self.first_seen(partition)
+                || partition.dir.try_exists().is_ok_and(|exists| !exists))
+    }
+
+    fn is_being_deleted(&mut self, partition: &Partition) -> bool {
+        self.first_seen(partition).zip(partition_key(&partition.dir)).is_some_and(|(seen, key)| {
+            self.catalog(partition).is_some_and(|it| it.has_tombstone(key, seen))
+        })
+    }
+
+    /// The present catalog of the partition's data directory.
+    fn catalog(&mut self, partition: &Partition) -> Option<Rc<Identities>> {
+        let path = data_dir(&partition.dir)?.join("catalog.redb");
+        let modified = path.metadata().and_then(|it| it.modified()).ok()?;
+        if self.catalogs.get(&path).is_none_or(|(cached, _)| *cached != modified) {
+            let identities = Identities::read(&path).ok().map(Rc::new);
+            self.catalogs.insert(path.clone(), (modified, identities));
+        }
+        self.catalogs[&path].1.clone()
+    }
+}
+
+fn manifest(partition: &Partition) -> Option<TieredManifest> {
+    partition.whole.then(|| local_manifest(&partition.dir)).flatten()
+}
+
+fn incarnation(partition: &Partition) -> Option<u64> {
+    manifest(partition).map(|it| it.local.incarnation)
+}
