@@ -27,11 +27,21 @@ pub use scan::walk::Verdict;
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
+
+use crate::commands::args::Args;
+use crate::commands::options::Invocation;
 
 /// The program: what was asked for on the command line.
 pub fn main() -> ExitCode {
     // Usage errors end here, with exit code 2; --help and --version with 0.
-    let job = commands::job::Job::resolve(commands::args::Args::parse());
+    let matches = Args::command().get_matches();
+    let args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let warnings = match Invocation::new(&matches).check() {
+        Ok(warnings) => warnings,
+        Err(failure) => return session::failed(&failure),
+    };
+    warnings.iter().for_each(|warning| session::tell(warning));
+    let job = commands::job::Job::resolve(args);
     session::Session::new(job.access, job.style).run(|session| job.run(session))
 }

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::rc::Rc;
 
 use crate::failure::{Failure, Shown};
+use crate::output::rows::Printed;
 use crate::output::style::Style;
 use crate::scan::journal::set::Journals;
 use crate::source::Access;
@@ -37,6 +38,7 @@ pub(crate) struct Session {
     damage: bool,
     failed: bool,
     refused: bool,
+    has_replaced_bytes: bool,
     /// What failed; `None` where it is said at once.
     failures: Option<Vec<String>>,
     /// The messages printed since repeats are suppressed.
@@ -68,6 +70,7 @@ impl Session {
             damage,
             failed,
             refused,
+            has_replaced_bytes: false,
             failures: None,
             printed: None,
         }
@@ -92,9 +95,8 @@ impl Session {
                 drop(self.out.into_parts());
             }
             Err(failure) => {
-                tell(&failure);
                 drop(self.out.into_parts());
-                return ExitCode::from(FAILED);
+                return failed(&failure);
             }
         }
         ExitCode::from(match (self.failed, self.refused, self.damage) {
@@ -135,6 +137,20 @@ impl Session {
         match &mut self.gaps {
             Some(gaps) => gaps.entry(dir.to_owned()).or_default().extend([offsets.clone()]),
             None => self.damage(),
+        }
+    }
+
+    /// Warns about the first JSON row whose `payload` differs from the stored bytes.
+    pub(crate) fn note_row(&mut self, row: Printed) -> Result<(), Failure> {
+        match row {
+            Printed::Lossy { offset } if !self.has_replaced_bytes => {
+                self.has_replaced_bytes = true;
+                self.say(format_args!(
+                    "warning: --payload text: the payload at offset {offset} is not UTF-8; such \
+                     messages have U+FFFD in \"payload\" and their exact bytes in \"payload_base64\""
+                ))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -206,7 +222,13 @@ impl<W: Write> Write for DiscardIfClosed<W> {
     }
 }
 
-/// Writes one line to standard error; where that is closed nobody can be told anyway.
-fn tell(message: &dyn std::fmt::Display) {
+/// Reports a failure that ends the program, and returns its exit code.
+pub(crate) fn failed(failure: &Failure) -> ExitCode {
+    tell(failure);
+    ExitCode::from(FAILED)
+}
+
+/// Writes one line to standard error, and ignores a failure to do so.
+pub(crate) fn tell(message: &dyn std::fmt::Display) {
     let _ = writeln!(io::stderr(), "corelog-dump: {message}");
 }

@@ -2,6 +2,7 @@
 //!
 //! `args` defines the top-level command line and `select_args` the shared selection flags. `job` and
 //! `upkeep` resolve parsed arguments and dispatch them. The `index` commands are in `repair`.
+//! `options` records what each option applies to.
 
 pub(crate) mod about;
 pub(crate) mod args;
@@ -15,6 +16,7 @@ pub(crate) mod job;
 pub(crate) mod journal;
 pub(crate) mod ls;
 pub(crate) mod offsets;
+pub(crate) mod options;
 pub(crate) mod repair;
 pub(crate) mod select_args;
 pub(crate) mod show;

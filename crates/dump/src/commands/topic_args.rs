@@ -71,7 +71,7 @@ impl TopicArgs {
                 for path in self.lost_files(&roots, home, &now).intersection(&lost) {
                     found.missing.push(format!(
                         "{}: missing, with any messages in it; restore it, or accept its loss with \
-                         `corelog-broker --losses`",
+                         `corelog-broker losses`",
                         Shown(path)
                     ));
                 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod annotate;
 pub(crate) mod fold;
+pub(crate) mod guard;
 pub(crate) mod json;
 pub(crate) mod names;
 pub(crate) mod progress;

@@ -105,6 +105,25 @@ struct MessageRow<'a, M> {
     message: M,
     #[serde(flatten)]
     payload: Option<Encoded<'a>>,
+    /// The stored bytes, if `payload` is text in which some were replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    payload_base64: Option<Base64<'a>>,
+}
+
+type Base64<'a> = Text<Base64Display<'a, 'static, GeneralPurpose>>;
+
+fn base64(bytes: &[u8]) -> Base64<'_> {
+    Text(Base64Display::new(bytes, &STANDARD))
+}
+
+/// Whether the row of a message needs a warning. Pass it to `Session::note_row`.
+#[must_use]
+pub(crate) enum Printed {
+    AsRequested,
+    /// The row is JSON, and bytes were replaced in its `payload`.
+    Lossy {
+        offset: u64,
+    },
 }
 
 #[derive(Serialize)]
@@ -112,14 +131,14 @@ struct MessageRow<'a, M> {
 enum Encoded<'a> {
     Text(Cow<'a, str>),
     Hex(Hex<'a>),
-    Base64(Text<Base64Display<'a, 'static, GeneralPurpose>>),
+    Base64(Base64<'a>),
 }
 
 fn encode(payload: &[u8], shape: Payload) -> Option<Encoded<'_>> {
     match shape {
         Payload::Text => Some(Encoded::Text(String::from_utf8_lossy(payload))),
         Payload::Hex => Some(Encoded::Hex(Hex(payload))),
-        Payload::Base64 => Some(Encoded::Base64(Text(Base64Display::new(payload, &STANDARD)))),
+        Payload::Base64 => Some(Encoded::Base64(base64(payload))),
         Payload::None => None,
     }
 }
@@ -173,8 +192,10 @@ pub(crate) fn message(
     frame: &Frame<'_>,
     shape: Shape<'_>,
     style: Style,
-) -> io::Result<()> {
+) -> io::Result<Printed> {
     if shape.ndjson {
+        let payload = encode(frame.payload(), shape.payload);
+        let is_lossy = matches!(payload, Some(Encoded::Text(Cow::Owned(_))));
         let row = MessageRow {
             schema: SCHEMA,
             partition_id: header.partition_id,
@@ -183,9 +204,12 @@ pub(crate) fn message(
             names: shape.names,
             base_timestamp: header.base_timestamp,
             message: render::message(header, frame),
-            payload: encode(frame.payload(), shape.payload),
+            payload,
+            payload_base64: is_lossy.then(|| base64(frame.payload())),
         };
-        return shape.object(out, &row);
+        shape.object(out, &row)?;
+        let offset = render::offset(header, frame);
+        return Ok(if is_lossy { Printed::Lossy { offset } } else { Printed::AsRequested });
     }
     shape.label(out, style)?;
     let name = |name| style.paint(Colour::Name, name);
@@ -210,7 +234,7 @@ pub(crate) fn message(
         write!(out, " {} {}", name("headers"), HumanHeaders(frame.user_headers()))?;
     }
     human_payload(out, frame.payload(), shape.payload, style)?;
-    out.write_all(b"\n")
+    out.write_all(b"\n").map(|()| Printed::AsRequested)
 }
 
 fn human_payload(out: Out<'_>, payload: &[u8], shape: Payload, style: Style) -> io::Result<()> {

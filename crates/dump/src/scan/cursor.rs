@@ -1,8 +1,9 @@
 //! Steps through the selected batches of a partition, so that several can be read side by side.
 //!
 //! A cursor holds no file open. It lists a number of batches in one pass, and resumes by offset.
+//! The offsets of an export have no order, so each pass reads all of it, and resumes by rank.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -45,6 +46,8 @@ pub(crate) struct Cursor<'a> {
     entries: VecDeque<Entry>,
     pass_len: usize,
     pass_len_max: usize,
+    /// In an export, the rank of the last entry that was listed.
+    last_rank: Option<(u64, u64)>,
 }
 
 impl<'a> Cursor<'a> {
@@ -63,12 +66,18 @@ impl<'a> Cursor<'a> {
             entries: VecDeque::new(),
             pass_len: 1,
             pass_len_max: (ENTRIES_MAX / count).max(1),
+            last_rank: None,
         }
     }
 
     pub(crate) fn next(&mut self, session: &mut Session) -> Result<Option<Entry>, Failure> {
         if self.entries.is_empty() && !self.remaining.is_empty() {
-            self.fill(session)?;
+            // Passes overlap, so they may meet the same damage.
+            session.suppress_repeats();
+            match &self.partition.segments[..] {
+                [file] if file.is_export => self.fill_from_export(session, file)?,
+                _ => self.fill(session)?,
+            }
         }
         Ok(self.entries.pop_front())
     }
@@ -79,9 +88,37 @@ impl<'a> Cursor<'a> {
         self.remaining = self.selection.offsets.start..self.selection.offsets.end.min(end);
     }
 
+    /// Lists the next batches by offset or, backwards, by descending timestamp.
+    fn fill_from_export(&mut self, session: &mut Session, file: &Segment) -> Result<(), Failure> {
+        let Cursor { partition, selection, order, pass_len_max, last_rank, .. } = *self;
+        let (file, mut ranked) = (Rc::new(file.clone()), BTreeMap::new());
+        let one = std::slice::from_ref(partition);
+        each_batch(session, one, selection, Order::Forwards, &mut |_, at, batch| {
+            let (position, header) = (at.position, *batch.header());
+            let rank = match order {
+                Order::Forwards => (header.base_offset, position),
+                Order::Backwards => (u64::MAX - header.base_timestamp, u64::MAX - position),
+            };
+            if Some(rank) > last_rank && selection.takes_some_of(&batch) {
+                ranked.insert(
+                    rank,
+                    Entry { file: Rc::clone(&file), position, journal: None, header },
+                );
+                if ranked.len() > pass_len_max {
+                    ranked.pop_last();
+                }
+            }
+            Ok(Flow::Continue)
+        })?;
+        if ranked.len() < pass_len_max {
+            self.remaining = 0..0;
+        }
+        self.last_rank = ranked.keys().next_back().copied();
+        self.entries.extend(ranked.into_values());
+        Ok(())
+    }
+
     fn fill(&mut self, session: &mut Session) -> Result<(), Failure> {
-        // Passes overlap, so they may meet the same damage.
-        session.suppress_repeats();
         let Cursor { partition, order, pass_len, .. } = *self;
         let selection = Selection { offsets: self.remaining.clone(), ..self.selection.clone() };
         let (entries, one) = (&mut self.entries, std::slice::from_ref(partition));

@@ -118,6 +118,7 @@ pub(crate) fn known(partition: &Partition, segment: &Segment, durable: &Durable)
         first_offset: segment.named_offset,
         durable_to: durable.below(segment),
         time_rises_from: durable.ours_from(segment),
+        is_export: segment.is_export,
     }
 }
 

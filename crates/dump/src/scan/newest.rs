@@ -27,7 +27,7 @@ pub(crate) fn newest_first(
     on: &mut OnBatch<'_>,
 ) -> Result<(), Failure> {
     let logs: Vec<Partition> = partitions.iter().flat_map(separate_logs).collect();
-    if logs.len() == 1 {
+    if logs.len() == 1 && !logs[0].has_export() {
         return each_batch(session, &logs, selection, Order::Backwards, on);
     }
     let cursor = |log| Cursor::new(log, selection, Order::Backwards, logs.len());
@@ -47,7 +47,7 @@ pub(crate) fn newest_first(
                     break;
                 }
             }
-            Err(failure) if retried == Some((log, entry.offsets())) => {
+            Err(failure) if file.is_export || retried == Some((log, entry.offsets())) => {
                 session.fail_of(file, failure)?
             }
             // An engine may have moved the batch out of the journal, or deleted its segment.

@@ -159,6 +159,7 @@ mod tests {
             first_offset: Some(0),
             durable_to: 0,
             time_rises_from: 0,
+            is_export: false,
         };
         for notes_max in [2, 3, 5, 16, 299, 300, 301] {
             let mut seen = Vec::new();

@@ -65,7 +65,7 @@ impl Tiered {
         (start < end && !self.dir.join(gap_file_name(lost)).exists()).then(|| {
             format!(
                 "offsets {start} to {} {verb} in the bucket; start the broker with --tier, which \
-                 repairs them when they are polled or `corelog-broker --data DIR --scrub` is run",
+                 repairs them when they are polled or `corelog-broker scrub --data DIR` is run",
                 end - 1
             )
         })

@@ -19,6 +19,7 @@ use crate::scan::walk::{Event, Flow, Known, Start, walk_from};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{self, Partition, Segment};
+use crate::source::export;
 
 /// In which order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -232,7 +233,8 @@ impl Visit<'_> {
                 flow = on(session, At::in_segment(segment, position), batch)?;
             }
             way.behind = Some(Start::behind(position, &header));
-            Ok(if selection.ends_with(&header, times_rise) { Flow::Stop } else { flow })
+            let is_last = !segment.is_export && selection.ends_with(&header, times_rise);
+            Ok(if is_last { Flow::Stop } else { flow })
         })?;
         Ok(flow)
     }
@@ -280,5 +282,6 @@ pub(crate) fn damage(
     let Event::Damage { at, why, .. } = event else { return Ok(()) };
     session.damage();
     let path = Shown(&segment.path);
-    session.say(format_args!("{path}: damage at {at}: {why}"))
+    session.say(format_args!("{path}: damage at {at}: {why}"))?;
+    export::hint(segment, *at, why.field).map_or(Ok(()), |hint| session.say(hint))
 }

@@ -22,6 +22,8 @@ pub(crate) struct Known {
     /// From this file position on base timestamps must rise: an engine stamped those batches.
     /// Before it one that does not is a finding, as the reference server's clock may go back.
     pub(crate) time_rises_from: u64,
+    /// The file is an export, so a batch implies nothing about the next one.
+    pub(crate) is_export: bool,
 }
 
 /// What the walk meets, in order of position.
@@ -173,6 +175,9 @@ fn walk_part(
 ) -> Result<Walked, Failure> {
     let mut effort = Effort::of_file(source.len());
     let mut place = Place::at(start);
+    if known.is_export {
+        place.expect_any_batch();
+    }
     let mut resumed_at = None;
     loop {
         let from = resumed_at.unwrap_or(start.at);
@@ -249,6 +254,11 @@ impl Place {
         self.anchor = Some(Anchor { partition_id: header.partition_id, next_offset });
         self.last_timestamp = Some(header.base_timestamp);
         self.end = at + header.batch_length;
+    }
+
+    fn expect_any_batch(&mut self) {
+        (self.anchor, self.last_timestamp) = (None, None);
+        (self.expect_id, self.expect_offset) = (None, None);
     }
 
     /// A scan that begins behind the last batch expects its successor, not what the run began with.
@@ -346,6 +356,10 @@ fn run(
                 }
                 place.batch(at, &batch);
                 end = place.end;
+                if known.is_export {
+                    place.expect_any_batch();
+                    scan = place.scan(end, len, known, level);
+                }
                 need = BATCH_HEADER_LEN as u64;
                 if on(Event::Batch { at, batch, findings })? == Flow::Stop {
                     return Ok(Ran::Stopped);

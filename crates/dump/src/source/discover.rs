@@ -11,6 +11,7 @@ use std::fs::{DirEntry, FileType};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corelog_format::broker::{ROOT_PASSWORD_FILE, USERS_FILE};
 use corelog_format::tier::{Fork, OWNER_FILE};
 use corelog_format::{
     FileKind, INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, SegmentNote, parse_file_name,
@@ -19,6 +20,7 @@ use corelog_format::{
 
 use crate::failure::{Failure, Shown};
 use crate::output::names::Names;
+use crate::source::export;
 use crate::source::input::{self, Input, Spool};
 use crate::source::kind::{self, Kind};
 use crate::source::{Access, Links, Source};
@@ -36,18 +38,20 @@ pub(crate) struct Segment {
     pub(crate) spool: Option<Spool>,
     /// It is an index, not a log. Only with [`Accept::Indexes`].
     pub(crate) is_index: bool,
+    /// It is an export whose batches are not consecutive, so they may come in any order.
+    pub(crate) is_export: bool,
 }
 
 impl Segment {
     /// A log in a partition directory.
     pub(crate) fn listed(path: PathBuf, offset: u64) -> Segment {
         let (named_offset, links) = (Some(offset), Links::Refuse);
-        Segment { path, named_offset, links, spool: None, is_index: false }
+        Segment { path, named_offset, links, spool: None, is_index: false, is_export: false }
     }
 
     /// A file whose name states no offset, such as a journal.
     pub(crate) fn unnamed(path: PathBuf, links: Links) -> Segment {
-        Segment { path, named_offset: None, links, spool: None, is_index: false }
+        Segment { path, named_offset: None, links, spool: None, is_index: false, is_export: false }
     }
 
     /// Opens its content.
@@ -217,7 +221,19 @@ impl Found {
             _ => Path::new("."),
         };
         let (path, is_index) = (path.to_path_buf(), kind == Kind::Index);
-        let segment = Segment { path, named_offset, links: Links::Follow, spool, is_index };
+        let segment =
+            Segment { named_offset, spool, is_index, ..Segment::unnamed(path, Links::Follow) };
+        let is_export = !is_index && export::is_export(&segment);
+        self.add_file(dir, segment, is_export);
+        Ok(())
+    }
+
+    /// Adds a file that is read without the rest of its directory.
+    fn add_file(&mut self, dir: &Path, mut segment: Segment, is_export: bool) {
+        if is_export {
+            self.ignored.push(format!("{}: {}", Shown(&segment.path), export::NOTICE));
+            segment = Segment { named_offset: None, is_export, ..segment };
+        }
         match self.partitions.iter_mut().find(|p| p.dir == dir && !p.whole) {
             Some(partition) => partition.add(segment),
             None => self.partitions.push(Partition {
@@ -229,7 +245,6 @@ impl Found {
                 ignored: Vec::new(),
             }),
         }
-        Ok(())
     }
 
     /// A directory that was named: any level of a data directory, or any place with segments.
@@ -267,7 +282,19 @@ impl Found {
             };
             return Err(Failure::not_ours(dir, why));
         }
+        self.separate_exports(dir);
         Ok(())
+    }
+
+    /// Takes the marked exports out of the partition that was found last: they are not part of a log.
+    fn separate_exports(&mut self, dir: &Path) {
+        let Some(mut partition) = self.partitions.pop() else { return };
+        let exports: Vec<_> =
+            partition.segments.extract_if(.., |it| export::is_export(it)).collect();
+        if exports.is_empty() || !partition.segments.is_empty() {
+            self.partitions.push(partition);
+        }
+        exports.into_iter().for_each(|export| self.add_file(dir, export, true));
     }
 
     /// A partition's quarantine. Its copies may overlap, so they are read as separate files.
@@ -353,6 +380,7 @@ impl Found {
                 Some((offset, FileKind::Log)) => segments.push(Segment::listed(path, offset)),
                 Some((offset, FileKind::Index)) => indexes.push((offset, path)),
                 None if name.to_str().is_some_and(is_named_by_offset) => {}
+                None if export::is_marker(&path) => {}
                 None if KNOWN_IN_PARTITION.iter().any(|known| name == *known) => {}
                 None => self.ignore(&path, "not a segment file name"),
             }
@@ -372,6 +400,10 @@ impl Found {
 }
 
 impl Partition {
+    pub(crate) fn has_export(&self) -> bool {
+        self.segments.iter().any(|segment| segment.is_export)
+    }
+
     /// Adds a segment that was named, once, at its place.
     fn add(&mut self, segment: Segment) {
         if self.segments.iter().any(|other| other.path == segment.path) {
@@ -383,6 +415,25 @@ impl Partition {
         let place = self.segments.partition_point(|other| key(other) <= key(&segment));
         self.segments.insert(place, segment);
     }
+}
+
+/// Whether a partition or a data directory stores a file under this name.
+pub(crate) fn has_stored_name(path: &Path) -> bool {
+    const BROKER_FILES: [&str; 3] = [USERS_FILE, ROOT_PASSWORD_FILE, "clock"];
+    let name = path.file_name().and_then(OsStr::to_str).unwrap_or_default();
+    let mut known = KNOWN_IN_PARTITION.iter().chain(&KNOWN_IN_DATA).chain(&BROKER_FILES);
+    let is_internal = |dir: &Path| {
+        dir.ends_with(QUARANTINE)
+            || dir.ends_with("cluster") && dir.with_file_name("catalog.redb").exists()
+            || dir.ends_with("offsets/consumers")
+            || dir.ends_with("offsets/groups")
+    };
+    known.any(|known| name == *known)
+        || name.starts_with(OWNER_FILE)
+        || parse_file_name(name).is_some()
+        || is_named_by_offset(name)
+        || kind::journal_named(path).is_some()
+        || path.parent().is_some_and(is_internal)
 }
 
 /// True for the record of a gap, a generation, a fork or damage, and for a repaired segment that is not yet in place.
@@ -410,7 +461,7 @@ pub(crate) fn list(dir: &Path) -> Result<Vec<(DirEntry, FileType)>, Failure> {
 }
 
 /// The id of the partition whose directory this is, when its place says so: `partitions/7`.
-fn partition_id(dir: &Path) -> Option<u64> {
+pub(crate) fn partition_id(dir: &Path) -> Option<u64> {
     // A relative name (".", "0") hides the place; its absolute path shows it.
     [std::path::absolute(dir), std::fs::canonicalize(dir)].into_iter().flatten().find_map(|dir| {
         (dir.parent()?.file_name()? == "partitions").then(|| decimal(dir.file_name()?.to_str()?))?

@@ -66,6 +66,21 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
+/// Whether [`open`] would copy the content of `path`. Reads nothing from a pipe.
+pub(crate) fn is_copied(path: &Path) -> bool {
+    let is_gzip = |mut source: Source| {
+        source.around_cache();
+        source.expect(Pattern::Sparse);
+        source.window(0, BATCH_HEADER_LEN as u64).is_ok_and(kind::is_gzip)
+    };
+    is_stdin(path)
+        || std::fs::metadata(path).is_ok_and(|about| {
+            about.file_type().is_fifo()
+                || about.is_file()
+                    && Source::open(path, Links::Follow, Access::default()).is_ok_and(is_gzip)
+        })
+}
+
 /// Identifies the content of `path`. With `in_place`, pipes and compressed files are refused unread.
 pub(crate) fn open(path: &Path, in_place: bool) -> Result<Input, Failure> {
     let refuse = |what: &str| {

@@ -75,13 +75,18 @@ pub(super) fn quarantined(path: &Path) -> Option<FileKind> {
     }
 }
 
+/// Whether the name is that of a log's tail in a quarantine, `{offset}.altered`.
+pub(super) fn is_altered_tail(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "altered") && quarantined(path).is_some()
+}
+
 /// The shard whose journal has this name or is the original of this copy, `{shard}.journal.{time}`.
 pub(crate) fn journal_named(path: &Path) -> Option<u32> {
     parse_journal_file_name(original_name(path)?)
 }
 
 /// The file name up to its second dot.
-fn original_name(path: &Path) -> Option<&str> {
+pub(super) fn original_name(path: &Path) -> Option<&str> {
     let name = path.file_name()?.to_str()?;
     Some(name.match_indices('.').nth(1).map_or(name, |(at, _)| &name[..at]))
 }

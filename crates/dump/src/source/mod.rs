@@ -1,11 +1,12 @@
 //! File access: `discover` finds segment files, and [`Source`] reads one through windows.
-//! `input` and `kind` open and identify the files that are named on the command line.
+//! `input`, `kind` and `export` open and identify the files that are named on the command line.
 //!
 //! A file is memory-mapped where that is safe (`map`, guarded by `sigbus`) and read otherwise. O_DIRECT
 //! is used on request and for files that an engine holds (`live`).
 
 mod ahead;
 pub(crate) mod discover;
+pub(crate) mod export;
 pub(crate) mod input;
 pub(crate) mod kind;
 pub(crate) mod live;

@@ -128,7 +128,7 @@ fn a_lost_partition_directory_is_a_fault_until_that_is_accepted() {
         let scratch = written();
         fs::remove_dir_all(scratch.path().join(lost)).unwrap();
         let marker = format!("{PARTITION}/accept-loss");
-        assert!(fault(&scratch, PARTITION).contains("--losses"));
+        assert!(fault(&scratch, PARTITION).contains("corelog-broker losses"));
         fs::create_dir_all(scratch.path().join(PARTITION).join("lost+found")).unwrap();
         fault(&scratch, PARTITION);
         fs::create_dir(scratch.path().join(marker)).unwrap();

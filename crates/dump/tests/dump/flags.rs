@@ -28,7 +28,9 @@ fn every_combination_of_flags_prints_every_row() {
             args.push(path);
             let ran = dump(&args).expect(0);
             assert_eq!(ran.out.lines().count(), if messages { 13 } else { 4 }, "{args:?}: {ran:?}");
-            assert!(ran.err.is_empty(), "{args:?}: {ran:?}");
+            // The payloads are not UTF-8, which causes one warning in JSON.
+            let is_lossy = args.contains(&"text") && args.contains(&"--ndjson");
+            assert_eq!(ran.err.lines().count(), usize::from(is_lossy), "{args:?}: {ran:?}");
         }
     }
 }

@@ -10,7 +10,7 @@ use flate2::write::GzEncoder;
 use crate::schema::assert_fits;
 use crate::support::{Scratch, Segment, binary, dump, dump_with_input, with_path};
 
-fn gzip(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn gzip(bytes: &[u8]) -> Vec<u8> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     encoder.write_all(bytes).unwrap();
     encoder.finish().unwrap()

@@ -227,7 +227,7 @@ fn one_head_slot_is_enough_and_none_is_a_loss() {
         file[..RING].fill(junk);
         let path = data.scratch.file("journal/0.journal", &file);
         assert_eq!(column(&report(&path, 1)["faults"], "what"), json!(["head"]));
-        assert!(data.run(&["verify"], "", 1).out.contains("--losses"));
+        assert!(data.run(&["verify"], "", 1).out.contains("corelog-broker losses"));
         assert!(data.run(&["show"], PARTITION, 1).err.contains("may be missing"));
     }
 }
@@ -291,7 +291,8 @@ fn show_extract_and_stats_include_the_backlog() {
         (&row["position"], &row["journal"]["incarnation"]),
         (&json!(RING + 4096 + 76), &json!(1))
     );
-    let copy = data.scratch.path().join("copy");
+    let elsewhere = Scratch::new();
+    let copy = elsewhere.path().join("copy");
     data.run(&["extract", "-o", copy.to_str().unwrap()], PARTITION, 0);
     assert!(fs::read(copy).unwrap() == data.log.bytes);
     assert_eq!(data.run(&["stats", "--json"], PARTITION, 0).json()["messages"], 10);

@@ -11,7 +11,7 @@ use crate::output::rows::Payload;
 /// Export the selection as raw batches or NDJSON messages, or pipe its payloads to a command.
 ///
 /// The raw format copies every batch that contains a selected message unchanged; consecutive
-/// batches form a valid segment file. --pipe runs COMMAND once in a shell, writes all payloads to
+/// batches form a valid segment file, and show, verify and extract also read any other. --pipe runs COMMAND once in a shell, writes all payloads to
 /// its standard input and passes its output through. Extraction stops if the command closes its
 /// input. Exits with 2 if the command fails or is killed.
 ///
@@ -32,10 +32,11 @@ pub(crate) struct ExtractArgs {
     #[arg(long, value_enum, default_value = "raw", hide_possible_values = true)]
     pub(crate) format: Format,
     /// Write to this new file; - is standard output, the default. Given a directory, raw batches are
-    /// written to a file in it that is named like a segment.
+    /// written to a file in it that is named like a segment. It must be outside of every input,
+    /// partition and data directory.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
-    /// Payload encoding in NDJSON: text, hex, base64 or none.
+    /// Payload encoding for --format ndjson: text, hex, base64 or none.
     #[arg(long, value_enum, value_name = "AS", default_value = "base64")]
     #[arg(hide_possible_values = true)]
     pub(crate) payload: Payload,

@@ -16,10 +16,12 @@ use crate::failure::{Failure, Shown};
 use crate::output::rows::{self, Payload, Shape};
 use crate::output::style::Style;
 use crate::output::target;
+use crate::output::units::Count;
 use crate::scan::select::Selection;
 use crate::scan::walk::Flow;
 use crate::session::Session;
 use crate::source::discover::Partition;
+use crate::source::export;
 
 /// What to do with what is selected.
 #[derive(Debug)]
@@ -55,29 +57,40 @@ pub(crate) fn run(
     }
 }
 
-/// Whole batches. Those that do not follow one another are copied all the same, and said.
+/// Copies whole batches, and reports how the result differs from a segment of the selected messages.
 fn batches(
     session: &mut Session,
     partitions: &[Partition],
     selection: &Selection,
     mut output: Output,
 ) -> Result<(), Failure> {
-    let mut next = None;
-    let mut gaps = 0u64;
-    oldest_first(session, partitions, selection, &mut |session, _, batch, _| {
-        if selection.takes_some_of(&batch) {
-            let header = batch.header();
-            let place = (Some(header.partition_id), Some(header.base_offset));
-            gaps += u64::from(next.is_some_and(|next| next != place));
-            next = Some((place.0, header.end_offset()));
+    let mut previous = None;
+    let (mut gaps, mut unselected) = (0u64, 0u64);
+    oldest_first(session, partitions, selection, &mut |session, _, batch, from| {
+        let (header, selected) = (batch.header(), selection.messages(&batch, from).count() as u64);
+        if selected > 0 {
+            if previous.replace(*header).is_some_and(|it| !export::continues(&it, header)) {
+                gaps += 1;
+                if gaps == 1 {
+                    output.mark_as_export()?;
+                }
+            }
+            unselected += u64::from(header.message_count).saturating_sub(selected);
             output.write(session, header.base_offset, batch.bytes())?;
         }
         Ok(Flow::Continue)
     })?;
+    if unselected > 0 {
+        session.say(format_args!(
+            "warning: whole batches are copied, so the output includes {} outside the selection; \
+             use --format ndjson for an exact one",
+            Count(unselected, "message")
+        ))?;
+    }
     if gaps > 0 {
         session.say(format_args!(
             "{gaps} of the batches do not follow the previous one, so the output is not a valid \
-             segment"
+             segment; corelog-dump can read it, but a broker cannot"
         ))?;
     }
     output.end(session)
@@ -105,8 +118,10 @@ fn messages(
         };
         for frame in selection.messages(&batch, from) {
             line.clear();
-            rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;
+            let row =
+                rows::message(&mut line, at.position, header, &frame, shape, Style::default())?;
             output.write(session, header.base_offset, &line)?;
+            session.note_row(row)?;
         }
         Ok(Flow::Continue)
     })?;
@@ -146,6 +161,15 @@ impl Output {
                 file.write_all(bytes).map_err(|error| Failure::io(path, "write")(error))
             }
             Output::Stdout | Output::Named(_) => Ok(session.out.write_all(bytes)?),
+        }
+    }
+
+    /// Creates the marker that keeps a file with a segment's name from being read as a segment.
+    fn mark_as_export(&self) -> Result<(), Failure> {
+        let Output::Open(path, _) = self else { return Ok(()) };
+        match export::marker_of(path) {
+            Some(marker) if !marker.exists() => target::create(&marker).map(drop),
+            _ => Ok(()),
         }
     }
 

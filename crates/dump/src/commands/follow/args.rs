@@ -14,7 +14,8 @@ use crate::commands::topic_args::TopicArgs;
 /// Every batch is verified before it is printed. Files are read with O_DIRECT and are not locked.
 /// Printed data has been written but may not be durable yet. Several partitions are read in turn,
 /// and those that are created later are followed from their start. Batches that are read from a
-/// journal are labelled "journal".
+/// journal are labelled "journal". Filters do not move the start: to apply --offset or --time to
+/// stored messages, add --from start.
 ///
 /// Example: corelog-dump follow --messages --payload text --from 1200 streams/0/topics/0/partitions/0
 #[derive(Debug, Args)]

@@ -77,11 +77,18 @@ pub(crate) fn run(
     if session.has_failed() {
         return Ok(());
     }
+    if partitions.iter().any(Partition::has_export) {
+        session.say("warning: follow reads only the consecutive batches of an export; use show")?;
+    }
     // A new data directory or topic may have no partition directories yet.
     if partitions.is_empty() && !topics.selects_topics() && !topics.selects_all() {
         return Err(Failure::not_ours(dir, "no partition to follow"));
     }
     rows.shape.partition = partitions.len() > 1;
+    // A search would only read a copy or an export again, to identify it.
+    let is_copy =
+        |it: &Partition| !it.whole && it.segments.iter().all(|it| it.named_offset.is_none());
+    let is_searching = !partitions.first().is_some_and(is_copy);
     // Each partition needs an open file. If the limit stays too low, opening one reports that.
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
@@ -122,7 +129,7 @@ pub(crate) fn run(
             wait((began.elapsed() * BACKOFF).clamp(POLL_INTERVAL, POLL_INTERVAL_MAX))?;
         }
         let began = Instant::now();
-        if began >= next_search {
+        if is_searching && began >= next_search {
             let found = search().partitions;
             // One search that waited for a busy disk must not delay the next.
             search_times = [search_times[1], search_times[2], began.elapsed()];

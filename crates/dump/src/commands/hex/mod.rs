@@ -180,7 +180,7 @@ impl Hex<'_> {
             Event::Batch { at, batch, .. } => {
                 let header = batch.header();
                 let behind = match self.target {
-                    Target::Offset(offset) => header.base_offset > offset,
+                    Target::Offset(offset) => !known.is_export && header.base_offset > offset,
                     Target::Position(position) => at > position,
                 };
                 if behind {

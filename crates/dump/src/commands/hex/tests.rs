@@ -24,6 +24,7 @@ fn found(bytes: &[u8], len: usize, map: bool, offset: u64) -> Result<Option<Foun
         first_offset: Some(0),
         durable_to: 0,
         time_rises_from: u64::MAX,
+        is_export: false,
     };
     let hex = Hex { access, segment: &segment, target: Target::Offset(offset) };
     source.again_if_cut(|source| hex.find(source, known, &selection))

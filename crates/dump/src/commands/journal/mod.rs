@@ -143,7 +143,9 @@ fn messages(
                     if let Some(list) = list {
                         list.before_item(&mut session.out)?;
                     }
-                    rows::message(&mut session.out, at, batch.header(), &frame, shape, style)?;
+                    let row =
+                        rows::message(&mut session.out, at, batch.header(), &frame, shape, style)?;
+                    session.note_row(row)?;
                 }
                 Ok(())
             })?;

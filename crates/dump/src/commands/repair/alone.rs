@@ -39,6 +39,9 @@ pub(super) enum NotAlone {
         Shown(.0)
     )]
     Elsewhere(PathBuf),
+    /// Its batches are not consecutive, so it is not a log.
+    #[error("{}: cannot be repaired: it is an export; use extract to copy its readable batches", Shown(.0))]
+    Export(PathBuf),
     /// Its name does not say where it begins; the name that would, if its first batch says so.
     #[error(
         "{}: cannot be repaired on its own: its name has no base offset{}",
@@ -71,7 +74,10 @@ pub(super) fn whole(
     if partition.whole {
         return Ok(Ok(Cow::Borrowed(partition)));
     }
-    for Segment { path, named_offset, links, .. } in &partition.segments {
+    for Segment { path, named_offset, links, is_export, .. } in &partition.segments {
+        if *is_export {
+            return Ok(Err(NotAlone::Export(path.clone())));
+        }
         let mut source = Source::open(path, *links, Access::default())?;
         if named_offset.is_none() {
             let header = BatchHeader::parse(source.window(0, BATCH_HEADER_LEN as u64)?);

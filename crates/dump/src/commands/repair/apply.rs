@@ -116,6 +116,7 @@ fn known(partition: &Partition, first_offset: u64) -> Known {
         first_offset: Some(first_offset),
         durable_to: 0,
         time_rises_from: u64::MAX,
+        is_export: false,
     }
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn run(
     partitions: &[Partition],
     mut rows: Rows,
 ) -> Result<(), Failure> {
-    rows.shape.partition = partitions.len() > 1;
+    rows.shape.partition = partitions.len() > 1 || partitions.iter().any(Partition::has_export);
     rows.shape.messages |= rows.selection.last.is_some();
     if rows.shape.in_list {
         let name = if rows.shape.messages { "messages" } else { "batches" };
@@ -113,7 +113,9 @@ impl Rows {
             if self.selection.takes(header, &frame) && self.begin_line(session)? {
                 let (shape, style) =
                     (Shape { journal: at.journal, names: at.names, ..self.shape }, session.style);
-                rows::message(&mut session.out, at.position, header, &frame, shape, style)?;
+                let row =
+                    rows::message(&mut session.out, at.position, header, &frame, shape, style)?;
+                session.note_row(row)?;
             }
         }
         Ok(())

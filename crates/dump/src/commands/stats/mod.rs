@@ -88,11 +88,18 @@ pub(crate) fn run(
     let mut stats = Stats::default();
     for partition in partitions {
         // Gaps are those within a partition.
-        let mut last = None;
+        let (mut last, has_export) = (None::<BatchHeader>, partition.has_export());
         let one = std::slice::from_ref(partition);
         each_batch(session, one, selection, Order::Forwards, &mut |_, _, batch| {
-            if stats.batch(&batch, selection, last) {
-                last = Some(batch.header().base_timestamp);
+            let header = batch.header();
+            let is_same_log = |last: &BatchHeader| {
+                !has_export
+                    || last.partition_id == header.partition_id
+                        && last.base_offset < header.base_offset
+            };
+            if stats.batch(&batch, selection, last.filter(is_same_log).map(|it| it.base_timestamp))
+            {
+                last = Some(*header);
             }
             Ok(Flow::Continue)
         })?;

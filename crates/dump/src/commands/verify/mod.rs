@@ -33,6 +33,7 @@ use crate::scan::walk::{Level, Verdict};
 use crate::session::Session;
 use crate::source::Access;
 use crate::source::discover::{Partition, Segment};
+use crate::source::export;
 
 /// How to verify, and how to say it.
 #[derive(Debug, Clone, Copy)]
@@ -272,6 +273,10 @@ fn segment_done(
                 let (path, bytes) = (&segment.path, report.unreadable_bytes);
                 let why = format!("{bytes} bytes could not be read");
                 session.fail(Failure::not_ours(path, why))?;
+            }
+            let first = report.faults.kept().first();
+            if let Some(hint) = first.and_then(|it| export::hint(segment, it.position, it.field)) {
+                session.say(hint)?;
             }
             if let Some(reports) = reports {
                 reports.push(*report);

@@ -327,8 +327,7 @@ impl Display for Home {
             writeln!(f, "corrupt   {backup}")?;
         }
         if let Some(damage) = &self.catalog_damage {
-            let remedy =
-                "restore a copy, or on a single node run `corelog-broker --rebuild-catalog`";
+            let remedy = "restore a copy, or on a single node run `corelog-broker rebuild-catalog`";
             writeln!(f, "corrupt   {path}: catalog.redb {damage}; {remedy}")?;
         }
         Ok(())

@@ -10,7 +10,7 @@ use crate::scan::durable::{Durable, known};
 use crate::scan::index_check::{IndexCheck, IndexState};
 use crate::scan::walk::{Event, Flow, Known, Level, Verdict, walk_at};
 use crate::source::discover::{Partition, Segment};
-use crate::source::{Access, Source};
+use crate::source::{Access, Source, export};
 
 /// Offsets that damage took and are listed of one file.
 const LOST_MAX: usize = 1_000;
@@ -61,6 +61,9 @@ fn report_of(
     report.verdict = walked.verdict;
     report.zero_tail = walked.zero_tail;
     report.last_lost();
+    if known.is_export {
+        report.note("export", export::NOTICE.to_owned());
+    }
     if let Some(failure) = unreadable {
         report.note("index_unreadable", failure.to_string());
     }

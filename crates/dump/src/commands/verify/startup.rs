@@ -101,7 +101,10 @@ pub(super) fn faults(
         fault(INCOMPLETE_RESTORE_FILE, "marks an incomplete restore; run the restore again");
     }
     if metadata(INCOMPLETE_TAKE_OVER_FILE).is_ok() {
-        fault(INCOMPLETE_TAKE_OVER_FILE, "marks an incomplete take-over; run --take-over again");
+        fault(
+            INCOMPLETE_TAKE_OVER_FILE,
+            "marks an incomplete take-over; run `corelog-broker tier take-over` again",
+        );
     }
     if metadata("LOCK").is_ok_and(|lock| !lock.is_file()) {
         fault("LOCK", "is not a regular file; move it away");
@@ -112,11 +115,11 @@ pub(super) fn faults(
     let newest = journals.iter().filter_map(|it| Some(it.ring.records.last()?.incarnation)).max();
     if newest.zip(home.catalog.next_incarnation).is_some_and(|(newest, next)| newest >= next) {
         let remedy =
-            "put back the current one, or on a single node run `corelog-broker --rebuild-catalog`";
+            "put back the current one, or on a single node run `corelog-broker rebuild-catalog`";
         fault("catalog.redb", &format!("is older than the journals; {remedy}"));
     }
     for dir in home.catalog.directories().filter(|dir| is_lost(&home.path.join(dir))) {
-        let remedy = "mount or restore it, or accept its loss with `corelog-broker --losses`";
+        let remedy = "mount or restore it, or accept its loss with `corelog-broker losses`";
         fault(&dir, &format!("is missing or empty; {remedy}"));
     }
     for Record { file, bytes_max, check, remedy } in RECORDS {

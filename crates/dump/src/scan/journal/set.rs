@@ -143,7 +143,7 @@ impl Journals {
 
     /// What to do about records that cannot be identified.
     pub(crate) fn loss_remedy() -> String {
-        "restore the file, or accept the loss with `corelog-broker --losses`".to_owned()
+        "restore the file, or accept the loss with `corelog-broker losses`".to_owned()
     }
 }
 

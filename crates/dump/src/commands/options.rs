@@ -1,0 +1,274 @@
+//! The table of what each option applies to, and the checks that follow from it.
+//!
+//! A test fails for an option that the table lacks. A new combination that makes no sense should be
+//! refused with clap's `conflicts_with` or `requires`. Those that a release has accepted get a rule
+//! here, and cause a warning.
+
+use std::path::PathBuf;
+
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+
+use crate::failure::Failure;
+use crate::output::{guard, target};
+use crate::source::input;
+
+use Effect::{Always, Input, Output, Unless};
+
+/// How an argument takes effect.
+enum Effect {
+    /// In every combination that clap accepts.
+    Always,
+    /// It names something that the command reads.
+    Input,
+    /// It names a file that the command creates.
+    Output,
+    /// If the function holds, the option is ignored, and the text completes the warning.
+    Unless(fn(&Invocation<'_>) -> bool, &'static str),
+}
+
+/// Commands and argument ids, each separated by commas, and their effect. All rows that match apply.
+type Row = (&'static str, &'static str, Effect);
+
+const SELECTING: &str = "show,follow,stats,extract";
+/// The commands that open no segment, index or journal.
+const WITHOUT_FILES: &str = "bucket,decode,schema,completions,man";
+const NOT_APPLICABLE: Effect = Unless(|_| true, "has no effect on this command; omit it");
+
+const TABLE: &[Row] = &[
+    // Paths.
+    (
+        "ls,show,stats,offsets,extract,verify,journal,repair,index check,index rebuild,index show",
+        "paths",
+        Input,
+    ),
+    ("follow,hex", "path", Input),
+    ("diff", "a,b", Input),
+    ("bucket", "url", Input),
+    ("extract", "output", Output),
+    ("stats", "svg", Output),
+    // Global options. `--color never` and `--color auto` are always satisfied.
+    (WITHOUT_FILES, "no_mmap,direct", NOT_APPLICABLE),
+    (
+        "ls,show,follow,hex,stats,offsets,diff,extract,verify,journal,repair,index check,\
+         index rebuild,index show",
+        "no_mmap",
+        Always,
+    ),
+    ("follow,offsets", "direct", Always),
+    (
+        "ls,show,hex,stats,diff,extract,verify,journal,index check,index show",
+        "direct",
+        Unless(
+            |it| it.paths(is_input).iter().any(|path| input::is_copied(path)),
+            "has no effect on pipes and compressed files, which are copied; pass a plain file",
+        ),
+    ),
+    (
+        "repair",
+        "direct",
+        Unless(|_| true, "has no effect on repair; use verify --direct to check the files"),
+    ),
+    (
+        "index rebuild",
+        "direct",
+        Unless(|it| it.has("apply"), "applies to the check, but not to the rebuilding; omit it"),
+    ),
+    (
+        "hex,stats,offsets,diff,extract,verify,bucket,repair,index check,index rebuild,index show,\
+         decode,schema,completions,man",
+        "wide",
+        NOT_APPLICABLE,
+    ),
+    (
+        "extract,verify,bucket,repair,index check,index rebuild,decode,schema,completions,man",
+        "color",
+        NOT_APPLICABLE,
+    ),
+    ("ls,show,follow,journal", "wide", TEXT_ONLY),
+    ("ls,show,follow,journal,hex,stats,offsets,diff,index show", "color", TEXT_ONLY),
+    (
+        "journal",
+        "wide,color",
+        Unless(|it| !it.has("messages,payload"), "applies only to messages; add --messages"),
+    ),
+    (
+        "stats",
+        "color",
+        Unless(
+            |it| it.paths(is_output).iter().any(|path| target::is_stdout(path)),
+            "has no effect on SVG; omit it",
+        ),
+    ),
+    // The selection.
+    ("ls,show,follow,stats,offsets,extract,verify", "stream,topic,partition", Always),
+    (SELECTING, "id,key,grep,not_grep", Always),
+    (
+        SELECTING,
+        "ignore_case",
+        Unless(|it| !it.has("grep,not_grep"), "applies only to --grep and --not-grep; add one"),
+    ),
+    ("show,stats,extract", "offset,time", Always),
+    (
+        "follow",
+        "offset,time",
+        Unless(
+            |it| !it.has("from,tail"),
+            "filters only new messages, because follow starts at the end; add --from start to \
+             include the stored ones",
+        ),
+    ),
+    // Options of single commands.
+    (
+        "ls,show,follow,hex,stats,offsets,diff,verify,journal,bucket,repair,index check,\
+         index rebuild,index show",
+        "json",
+        Always,
+    ),
+    ("ls", "summary", Always),
+    ("show,follow", "tail,messages,ndjson,payload,limit", Always),
+    ("show", "skip,reverse", Always),
+    ("follow", "from", Always),
+    ("hex", "offset,at,all", Always),
+    ("offsets", "consumer,group", Always),
+    ("diff", "shared", Always),
+    ("extract", "tail,format,pipe", Always),
+    (
+        "extract",
+        "payload",
+        Unless(
+            |it| !it.is("format", "ndjson"),
+            "has no effect on raw batches; add --format ndjson, or use --pipe cat for bare payloads",
+        ),
+    ),
+    // clap drops `requires` if the required option conflicts with one that is present.
+    (
+        "extract",
+        "framing",
+        Unless(|it| !it.has("pipe"), "applies only to --pipe; use --pipe cat for framed payloads"),
+    ),
+    (
+        "extract",
+        "output",
+        Unless(
+            |it| it.is("format", "ndjson") && it.paths(is_output).iter().any(|path| path.is_dir()),
+            "is a directory, so the NDJSON file is named like a segment; pass a file name",
+        ),
+    ),
+    ("verify", "level,jobs", Always),
+    ("journal", "records,messages,incarnation,payload,ndjson", Always),
+    ("bucket", "verify,segments,incarnation", Always),
+    ("repair,index rebuild", "apply", Always),
+    ("repair", "ignore_bucket", Always),
+    ("index show", "ndjson", Always),
+    ("decode", "wire_type,hex", Always),
+    ("schema", "output", Always),
+    ("completions", "shell", Always),
+    ("man", "command", Always),
+];
+
+const TEXT_ONLY: Effect = Unless(|it| it.has("json,ndjson"), "has no effect on JSON; omit it");
+
+fn is_input(effect: &Effect) -> bool {
+    matches!(effect, Input)
+}
+
+fn is_output(effect: &Effect) -> bool {
+    matches!(effect, Output)
+}
+
+/// The argument ids of `command` with their effects.
+fn effects(command: &str) -> impl Iterator<Item = (&'static str, &'static Effect)> {
+    let rows =
+        TABLE.iter().filter(move |(commands, ..)| commands.split(',').any(|it| it == command));
+    rows.flat_map(|(_, ids, effect)| ids.split(',').map(move |id| (id, effect)))
+}
+
+/// A command with the arguments that the user has typed.
+pub(crate) struct Invocation<'a> {
+    command: String,
+    matches: &'a ArgMatches,
+}
+
+impl<'a> Invocation<'a> {
+    pub(crate) fn new(mut matches: &'a ArgMatches) -> Invocation<'a> {
+        let mut words = Vec::new();
+        while let Some((word, inner)) = matches.subcommand() {
+            words.push(word);
+            matches = inner;
+        }
+        Invocation { command: words.join(" "), matches }
+    }
+
+    /// Fails if an output would harm stored data. Otherwise returns the warnings.
+    pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
+        let inputs = self.paths(is_input);
+        for output in self.paths(is_output) {
+            guard::check_output(&output, &inputs)?;
+        }
+        let ignored = effects(&self.command).filter_map(|(id, effect)| match effect {
+            Unless(is_ignored, why) if self.requests(id) && is_ignored(self) => {
+                Some(format!("warning: --{} {why}", id.replace('_', "-")))
+            }
+            _ => None,
+        });
+        Ok(ignored.chain(guard::check_stdout(&inputs)?).collect())
+    }
+
+    fn requests(&self, id: &str) -> bool {
+        if id == "color" { self.is(id, "always") } else { self.has(id) }
+    }
+
+    /// Whether any of `ids` was typed. The command need not have them all.
+    fn has(&self, ids: &str) -> bool {
+        ids.split(',').any(|id| {
+            self.matches.ids().any(|present| present == id)
+                && self.matches.value_source(id) == Some(ValueSource::CommandLine)
+        })
+    }
+
+    fn is(&self, id: &str, value: &str) -> bool {
+        self.matches.get_raw(id).into_iter().flatten().any(|raw| raw == value)
+    }
+
+    fn paths(&self, is_wanted: fn(&Effect) -> bool) -> Vec<PathBuf> {
+        let ids = effects(&self.command).filter(|(_, effect)| is_wanted(effect));
+        ids.filter_map(|(id, _)| self.matches.get_raw(id)).flatten().map(PathBuf::from).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::{Command, CommandFactory};
+
+    use super::*;
+    use crate::commands::args::Args;
+
+    /// Every argument of every command below `parent`, as `command: id`.
+    fn arguments(parent: &Command, prefix: &str, all: &mut BTreeSet<String>) {
+        for command in parent.get_subcommands().filter(|it| it.get_name() != "help") {
+            let name = format!("{prefix}{}", command.get_name());
+            if command.has_subcommands() {
+                arguments(command, &format!("{name} "), all);
+                continue;
+            }
+            let ids = command.get_arguments().map(|it| it.get_id()).filter(|id| *id != "help");
+            all.extend(ids.map(|id| format!("{name}: {id}")));
+        }
+    }
+
+    #[test]
+    fn the_table_has_exactly_the_arguments_of_every_command() {
+        let (mut program, mut defined) = (Args::command(), BTreeSet::new());
+        program.build();
+        arguments(&program, "", &mut defined);
+        let commands = TABLE.iter().flat_map(|(commands, ..)| commands.split(','));
+        let listed: BTreeSet<String> = commands
+            .flat_map(|command| effects(command).map(move |(id, _)| format!("{command}: {id}")))
+            .collect();
+        let differences: Vec<_> = defined.symmetric_difference(&listed).collect();
+        assert!(differences.is_empty(), "add to TABLE, or remove from it: {differences:?}");
+    }
+}

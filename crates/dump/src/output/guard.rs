@@ -1,0 +1,173 @@
+//! Keeps output away from inputs, partitions and data directories.
+//!
+//! The checks run before a command reads or writes anything.
+
+use std::fs::{self, Metadata};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use corelog_format::tier::OWNER_FILE;
+use corelog_format::{INCOMPLETE_BACKUP_FILE, JOURNAL_DIR, parse_file_name};
+
+use crate::failure::{Failure, Shown};
+use crate::output::target::is_stdout;
+use crate::source::discover::{self, INCOMPLETE_RESTORE_FILE};
+use crate::source::input::is_stdin;
+
+/// Any of these files identifies a data directory.
+const DATA_DIR_FILES: [&str; 4] =
+    ["catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
+
+/// Fails if `output` would add a file to a protected directory. If `output` is itself a directory,
+/// the new file has a segment's name. [`super::target::create`] protects the files that exist.
+pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<(), Failure> {
+    let (dir, is_stored_name) = match fs::metadata(output) {
+        _ if is_stdout(output) => return Ok(()),
+        Ok(about) if about.is_dir() => (output, true),
+        Ok(_) => return Ok(()),
+        Err(_) => (parent(output), discover::has_stored_name(output)),
+    };
+    match protection(dir, is_stored_name, inputs) {
+        Some(place) => Err(refusal(output, &format!("into {place}"))),
+        None => Ok(()),
+    }
+}
+
+/// Fails if standard output is redirected to an input, or to a file that an engine uses. Any other
+/// file in a protected directory gets a warning: the shell has created it already, and it does no harm.
+pub(crate) fn check_stdout(inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
+    let link = Path::new("/proc/self/fd/1");
+    let Some(file) = fs::metadata(link).ok().filter(Metadata::is_file) else { return Ok(None) };
+    let name = Path::new("standard output");
+    if let Some(input) = inputs.iter().find_map(|input| alias(input, &file)) {
+        return Err(refusal(name, &format!("to the input {}", Shown(&input))));
+    }
+    let Ok(path) = link.canonicalize() else { return Ok(None) };
+    let is_stored_name = discover::has_stored_name(&path);
+    match protection(parent(&path), is_stored_name, inputs) {
+        Some(place) if is_stored_name => {
+            let note = match file.len() {
+                0 => " (the shell has created or emptied that file; if it is new, delete it)",
+                _ => "",
+            };
+            Err(refusal(name, &format!("to {} in {place}{note}", Shown(&path))))
+        }
+        Some(place) => Ok(Some(format!(
+            "warning: standard output is a file in {place}; redirect it to another directory"
+        ))),
+        None => Ok(None),
+    }
+}
+
+fn refusal(output: &Path, place: &str) -> Failure {
+    Failure::not_ours(output, format!("refusing to write {place}; choose another directory"))
+}
+
+/// Describes what a new file in `dir` would become a part of, if that is protected.
+fn protection(dir: &Path, is_stored_name: bool, inputs: &[PathBuf]) -> Option<String> {
+    let real = dir.canonicalize().ok()?;
+    let enclosing = enclosing_dirs(dir);
+    let described = |what: &str, dir: &Path| Some(format!("the {what} {}", Shown(dir)));
+    if let Some(dir) = enclosing.iter().find(|dir| is_partition(dir)) {
+        return described("partition", dir);
+    }
+    // Without a catalog, `streams` may be a copy in a directory that has other uses.
+    let is_data_dir = |dir: &&PathBuf| {
+        DATA_DIR_FILES.iter().any(|name| dir.join(name).exists())
+            || (**dir == real || enclosing.contains(&dir.join("streams"))) && has_streams(dir)
+    };
+    if let Some(dir) = enclosing.iter().find(is_data_dir) {
+        return described("data directory", dir);
+    }
+    for input in inputs.iter().filter(|input| !is_stdin(input)) {
+        // These parts of a data directory may be links to other disks.
+        let parts = [input.clone(), input.join(JOURNAL_DIR), input.join("streams")];
+        let mut parts = parts.iter().filter_map(|part| fs::metadata(part).ok());
+        if parts.any(|part| enclosing.iter().any(|dir| is_same(dir, &part))) {
+            return described("input directory", input);
+        }
+    }
+    // Copies of segments may have other files beside them, but none that would join their log.
+    let is_input_here = |input: &PathBuf| {
+        let is_here = |path: PathBuf| has_log_name(&path) && parent(&path) == real;
+        input.canonicalize().is_ok_and(is_here)
+    };
+    let is_index = |path: &Path| has_log_name(path) && path.extension() != Some("log".as_ref());
+    if is_stored_name && (inputs.iter().any(is_input_here) || has_entry(&real, is_index)) {
+        return described("segment directory", &real);
+    }
+    None
+}
+
+/// The real paths of `dir` and of all directories above it, including those that lead to it by a link.
+fn enclosing_dirs(dir: &Path) -> Vec<PathBuf> {
+    let spelled = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+    let mut dirs = Vec::new();
+    for ancestor in spelled.ancestors() {
+        for dir in ancestor.canonicalize().iter().flat_map(|real| real.ancestors()) {
+            if !dirs.iter().any(|known| known == dir) {
+                dirs.push(dir.to_owned());
+            }
+        }
+        // `a/b/..` is not inside of `a/b`.
+        if ancestor.ends_with("..") {
+            break;
+        }
+    }
+    dirs
+}
+
+fn is_partition(dir: &Path) -> bool {
+    match (dir.join("manifest").is_file(), discover::partition_id(dir).is_some()) {
+        (true, true) => true,
+        (false, false) => false,
+        _ => has_entry(dir, has_log_name),
+    }
+}
+
+fn has_streams(dir: &Path) -> bool {
+    has_entry(&dir.join("streams"), |stream| stream.join("topics").is_dir())
+}
+
+/// The path under which `input`, or a file in it, is the same as `file`.
+fn alias(input: &Path, file: &Metadata) -> Option<PathBuf> {
+    if is_same(if is_stdin(input) { Path::new("/proc/self/fd/0") } else { input }, file) {
+        return Some(input.to_owned());
+    }
+    // A file with a single name is identified by its path, without a search.
+    let mut dirs = if file.nlink() > 1 { vec![input.to_owned()] } else { Vec::new() };
+    let mut visited = std::collections::HashSet::new();
+    while let Some(dir) = dirs.pop() {
+        for (entry, _) in discover::list(&dir).unwrap_or_default() {
+            let path = entry.path();
+            let Ok(about) = fs::metadata(&path) else { continue };
+            if about.is_dir() && visited.insert(identity(&about)) {
+                dirs.push(path);
+            } else if identity(&about) == identity(file) && discover::has_stored_name(&path) {
+                return Some(path);
+            }
+        }
+    }
+    None
+}
+
+/// Whether the name is that of a segment or its index.
+fn has_log_name(path: &Path) -> bool {
+    path.file_name().and_then(|name| parse_file_name(name.to_str()?)).is_some()
+}
+
+fn has_entry(dir: &Path, is_wanted: impl Fn(&Path) -> bool) -> bool {
+    fs::read_dir(dir).into_iter().flatten().flatten().any(|entry| is_wanted(&entry.path()))
+}
+
+fn identity(about: &Metadata) -> (u64, u64) {
+    (about.dev(), about.ino())
+}
+
+fn is_same(path: &Path, other: &Metadata) -> bool {
+    fs::metadata(path).is_ok_and(|about| identity(&about) == identity(other))
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}

@@ -1,0 +1,103 @@
+//! Tells raw exports from segments.
+//!
+//! `extract` writes batches one after the other without framing. If they are consecutive, the file is
+//! a valid segment and needs no special treatment. Otherwise its content looks like a segment that has
+//! lost batches, so it counts as an export only if nothing indicates a segment: neither its name, nor
+//! an index beside it, nor preallocated zeros. An export with a segment's name has a marker file.
+
+use std::path::{Path, PathBuf};
+
+use corelog_format::{BATCH_HEADER_LEN, BatchHeader, FileKind, UnverifiedBatch, parse_file_name};
+
+use super::discover::{Segment, partition_id};
+use super::map::Pattern;
+use super::{Access, Source, input, kind};
+use crate::failure::{Failure, Shown};
+
+/// The extension of the empty file that marks `{offset}.log` as an export.
+const MARKER_EXTENSION: &str = "export";
+
+/// From this batch length on, reading only the headers is faster than reading everything.
+const SPARSE_BATCH_BYTES: u64 = 128 << 10;
+
+/// What readers report about an export.
+pub(crate) const NOTICE: &str =
+    "read as an export, because its batches are not consecutive; gaps are not checked";
+
+/// The marker that an export at `path` needs, if its name begins with that of a segment.
+pub(crate) fn marker_of(path: &Path) -> Option<PathBuf> {
+    let name = kind::original_name(path)?;
+    let (_, kind) = parse_file_name(name)?;
+    (kind == FileKind::Log).then(|| path.with_file_name(name).with_extension(MARKER_EXTENSION))
+}
+
+pub(super) fn is_marker(path: &Path) -> bool {
+    marker_of(&path.with_extension("log")).is_some_and(|marker| marker == path)
+}
+
+/// Whether `file` is an export whose batches are not consecutive. A file that cannot be read is not,
+/// and the command reports the error.
+pub(super) fn is_export(file: &Segment) -> bool {
+    let may_be_export = |path: &Path| match marker_of(path) {
+        Some(marker) => marker.exists() && is_standalone(path),
+        None => !path.with_extension("index").exists() && !kind::is_altered_tail(path),
+    };
+    // A link or a redirection may hide the name of a segment.
+    let path = if input::is_stdin(&file.path) { Path::new("/proc/self/fd/0") } else { &file.path };
+    may_be_export(path)
+        && path.canonicalize().ok().is_none_or(|target| may_be_export(&target))
+        && has_jumps(file).unwrap_or(false)
+}
+
+/// Advice for damage in `field` at `position`, if the file may be an export without a marker.
+pub(crate) fn hint(file: &Segment, position: u64, field: &str) -> Option<String> {
+    let is_jump = position > 0 && ["partition_id", "base_offset"].contains(&field);
+    (is_jump && file.named_offset.is_some() && is_standalone(&file.path)).then(|| {
+        let path = Shown(&file.path);
+        format!("{path}: if extract wrote this file, rename it to export.bin to read all of it")
+    })
+}
+
+/// Whether nothing beside the file indicates that it belongs to a partition.
+fn is_standalone(path: &Path) -> bool {
+    let manifest = path.with_file_name("manifest");
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    !manifest.exists() && !path.with_extension("index").exists() && partition_id(dir).is_none()
+}
+
+/// Whether an intact batch is followed by an intact one that does not continue it, in a file without
+/// trailing zeros.
+fn has_jumps(file: &Segment) -> Result<bool, Failure> {
+    // Looking up the file's lock is slow, and makes no difference here.
+    let mut source = file.open(Access { ours: true, ..Access::default() })?;
+    // All readers of a temporary copy share its flags.
+    if file.spool.is_none() {
+        source.around_cache();
+    }
+    source.expect(Pattern::Sparse);
+    let (mut at, mut has_jump) = (0, false);
+    let mut previous: Option<BatchHeader> = None;
+    while let Ok(header) = BatchHeader::parse(source.window(at, BATCH_HEADER_LEN as u64)?)
+        && header.batch_length <= source.len() - at
+    {
+        if let Some(previous) = previous.filter(|it| !has_jump && !continues(it, &header)) {
+            has_jump = is_intact(&mut source, at - previous.batch_length, &previous)?
+                && is_intact(&mut source, at, &header)?;
+        }
+        let is_large = header.batch_length >= SPARSE_BATCH_BYTES;
+        source.expect(if is_large { Pattern::Sparse } else { Pattern::Sequential });
+        (at, previous) = (at + header.batch_length, Some(header));
+    }
+    // A shorter rest may be the start of a header that was truncated.
+    Ok(has_jump && (source.len() - at < BATCH_HEADER_LEN as u64 || !source.zeros_to_end(at)?))
+}
+
+/// Whether `next` may follow `previous` in a segment.
+pub(crate) fn continues(previous: &BatchHeader, next: &BatchHeader) -> bool {
+    previous.partition_id == next.partition_id && previous.end_offset() == Some(next.base_offset)
+}
+
+fn is_intact(source: &mut Source, at: u64, header: &BatchHeader) -> Result<bool, Failure> {
+    let bytes = source.window(at, header.batch_length)?;
+    Ok(UnverifiedBatch::split_first(bytes).and_then(|(batch, _)| batch.verify_stored()).is_ok())
+}

@@ -1,0 +1,129 @@
+//! The readers accept every raw export, and judge segments as strictly as before.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use crate::inputs::gzip;
+use crate::schema::assert_fits;
+use crate::support::{Scratch, Segment, batch, binary, dump, dump_with_input, with_path};
+
+/// Three partitions with two batches of two messages each. Their timestamps alternate.
+fn topic(scratch: &Scratch) -> PathBuf {
+    for id in 0..3 {
+        let batches = [0, 2].map(|base| {
+            let payloads = [base, base + 1].map(|offset| format!("{id}-{offset}").into_bytes());
+            batch(id, base, 1_700_000_000_000_000 + 10 * base + id, &payloads)
+        });
+        scratch.file(&format!("topic/partitions/{id}/{:020}.log", 0), &batches.concat());
+    }
+    scratch.path().join("topic")
+}
+
+fn export(flags: &[&str], path: &Path) -> Vec<u8> {
+    let output = binary().arg("extract").args(flags).arg(path).output().unwrap();
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    output.stdout
+}
+
+fn payloads(flags: &[&str], path: &Path, code: i32) -> String {
+    let args = [&["show", "--ndjson", "--payload", "text"], flags].concat();
+    let rows = dump(with_path(&args, path)).expect(code).lines();
+    Vec::from_iter(rows.iter().map(|row| row["payload"].as_str().unwrap())).join(" ")
+}
+
+#[test]
+fn an_export_of_several_partitions_reads_like_its_source() {
+    let scratch = Scratch::new();
+    let topic = topic(&scratch);
+    let bytes = export(&[], &topic);
+    // The format has no framing, so earlier releases wrote the same bytes.
+    let log = |id| fs::read(topic.join(format!("partitions/{id}/{:020}.log", 0))).unwrap();
+    assert!(bytes == [log(0), log(1), log(2)].concat());
+    let file = scratch.file("export", &bytes);
+    for flags in [&[][..], &["--offset", "1..2"], &["--reverse"], &["--tail", "5"]] {
+        assert_eq!(payloads(flags, &file, 0), payloads(flags, &topic, 0), "{flags:?}");
+    }
+    assert!(export(&[], &file) == bytes);
+    let stats = |path| dump(with_path(&["stats", "--json"], path)).expect(0).json();
+    assert_eq!(stats(&file), stats(&topic));
+    for input in [bytes.clone(), gzip(&bytes)] {
+        let document = dump_with_input(["verify", "--json", "-"], &input).expect(0).json();
+        assert_fits(&document, "verify");
+        assert_eq!(document["files"][0]["messages"], 12);
+    }
+}
+
+#[test]
+fn an_export_with_gaps_or_repeats_is_read_whole() {
+    let scratch = Scratch::new();
+    let topic = topic(&scratch);
+    let file = scratch.file("export", &export(&["--grep", "0-2|1-0|2-3"], &topic));
+    assert_eq!(payloads(&[], &file, 0), "0-2 0-3 1-0 1-1 2-2 2-3");
+    assert!(dump(with_path(&["hex", "--offset", "0"], &file)).expect(0).out.contains("1-0"));
+    let twice = scratch.file("twice", &export(&["--offset", "2", file.to_str().unwrap()], &topic));
+    assert_eq!(payloads(&["--offset", "3"], &twice, 0), "0-3 2-3 0-3 1-3 2-3");
+}
+
+#[test]
+fn an_export_with_the_name_of_a_segment_is_marked() {
+    let scratch = Scratch::new();
+    let (topic, dir) = (topic(&scratch), scratch.path().join("out"));
+    fs::create_dir(&dir).unwrap();
+    export(&["-o", dir.to_str().unwrap()], &topic);
+    let file = dir.join(format!("{:020}.log", 0));
+    for path in [&dir, &file] {
+        assert_eq!(payloads(&[], path, 0), payloads(&[], &topic, 0));
+        dump(with_path(&["verify"], path)).expect(0);
+        assert!(dump(with_path(&["repair", "--apply"], path)).expect(3).err.contains("export"));
+    }
+    // Release 0.1.4 wrote no marker.
+    fs::remove_file(file.with_extension("export")).unwrap();
+    for command in ["show", "verify"] {
+        assert!(dump(with_path(&[command], &file)).expect(1).err.contains("rename it"));
+    }
+}
+
+#[test]
+fn damage_in_an_export_is_reported_and_skipped() {
+    let scratch = Scratch::new();
+    let mut bytes = export(&[], &topic(&scratch));
+    let batch_len = bytes.len() / 6;
+    let cut = scratch.file("cut", &bytes[..bytes.len() - 1]);
+    assert_eq!(payloads(&["--offset", "2"], &cut, 1), "0-2 1-2");
+    bytes[4 * batch_len - 1] ^= 1;
+    let flipped = scratch.file("flipped", &bytes);
+    assert_eq!(payloads(&["--offset", "2"], &flipped, 1), "0-2 2-2");
+    assert!(dump(with_path(&["verify"], &flipped)).expect(1).out.starts_with("corrupt"));
+}
+
+#[test]
+fn a_segment_with_a_gap_is_not_taken_for_an_export() {
+    let scratch = Scratch::new();
+    let segment = Segment::new(0, 0, &[2, 2, 2]);
+    let gap = [0, 2].map(|number| &segment.bytes[segment.batches[number].clone()]).concat();
+    let verdict = |path: &Path| -> Value {
+        dump(with_path(&["verify", "--json"], path)).json()["files"][0]["verdict"].clone()
+    };
+    assert_eq!(verdict(&scratch.file("plain", &gap)), "clean");
+    let name = format!("{:020}", 0);
+    scratch.file("indexed.index", &segment.index_bytes());
+    scratch.file(&format!("partitions/0/{name}.export"), b"");
+    let link = scratch.path().join("link");
+    std::os::unix::fs::symlink(format!("{name}.log"), &link).unwrap();
+    for path in [
+        scratch.file(&format!("{name}.log"), &gap),
+        link,
+        scratch.file(&format!("{name}.log.gz"), &gzip(&gap)),
+        scratch.file(&format!("{name}.log.0"), &gap),
+        scratch.file(&format!("partitions/0/{name}.log"), &gap),
+        scratch.file("indexed.log", &gap),
+        scratch.file("preallocated", &[&gap[..], &[0; 4096]].concat()),
+    ] {
+        assert_eq!(verdict(&path), "corrupt", "{path:?}");
+    }
+    let redirected = fs::File::open(scratch.path().join(format!("{name}.log"))).unwrap();
+    let output = binary().args(["verify", "-"]).stdin(redirected).output().unwrap();
+    assert!(output.stdout.starts_with(b"corrupt"), "{output:?}");
+}

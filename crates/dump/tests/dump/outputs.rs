@@ -1,0 +1,116 @@
+//! No output changes an input, a partition or a data directory, and none loses payload bytes.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use crate::names::written;
+use crate::schema::assert_fits;
+use crate::support::{Scratch, Segment, binary, dump, with_path};
+
+const PARTITION: &str = "streams/0/topics/0/partitions/0";
+
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let files = |path: PathBuf| match path.is_dir() {
+        true => contents(&path),
+        false => BTreeMap::from([(path.clone(), fs::read(path).unwrap())]),
+    };
+    paths.flat_map(files).collect()
+}
+
+fn run_in(dir: &Path, words: &str) -> Output {
+    binary().args(words.split(' ')).current_dir(dir).output().unwrap()
+}
+
+fn assert_refused(output: &Output) {
+    let err = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && err.contains("refusing to write"), "{output:?}");
+}
+
+#[test]
+fn no_file_is_added_to_an_input_a_partition_or_a_data_directory() {
+    let (data, engine) = written(false);
+    engine.close_blocking().unwrap();
+    let (other, partition) = (Scratch::new(), data.path().join(PARTITION));
+    let segment = Segment::new(0, 0, &[2, 2]);
+    for dir in ["copy", "moved", "iggy/streams/0/topics/0/partitions/0"] {
+        segment.write(&other, dir);
+    }
+    other.file("moved/manifest", &segment.manifest_at(0));
+    symlink(&partition, other.path().join("link")).unwrap();
+    symlink(data.path(), other.path().join("data")).unwrap();
+    let before = contents(other.path());
+    assert_refused(&run_in(&partition, "extract -o . ."));
+    assert_refused(&run_in(&partition, "stats --svg ../../x.svg ."));
+    for words in [
+        "extract --offset 2.. -o link copy",
+        "extract -o link/../x copy",
+        "extract --format ndjson -o data/x copy",
+        "stats --svg data/streams/x.svg copy",
+        "extract -o moved/x copy",
+        "extract -o iggy/x copy",
+        "extract -o iggy/streams/0/x copy",
+        "extract -o copy/x copy",
+        "extract --offset 2.. -o copy moved",
+        "extract --offset 2.. -o copy copy/00000000000000000000.log",
+    ] {
+        assert_refused(&run_in(other.path(), words));
+    }
+    assert!(contents(other.path()) == before);
+    // These only pass through a protected directory, or add a harmless file beside a copy.
+    for words in ["extract -o moved/../x moved", "extract -o copy/x copy/00000000000000000000.log"]
+    {
+        assert!(run_in(other.path(), words).status.success(), "{words}");
+    }
+}
+
+#[test]
+fn standard_output_may_not_be_an_input_or_a_file_of_a_partition() {
+    let scratch = Scratch::new();
+    let segment = Segment::new(0, 0, &[2, 2]);
+    let (log, other) = (segment.write(&scratch, "copy"), segment.write(&scratch, PARTITION));
+    let (link, copy) = (scratch.path().join("copy.link"), scratch.path().join("copy"));
+    fs::hard_link(&log, &link).unwrap();
+    let appending = |command: &str, input: &Path, to: &Path| {
+        let to = File::options().create(true).append(true).open(to).unwrap();
+        binary().arg(command).arg(input).stdout(to).output().unwrap()
+    };
+    for command in ["extract", "show", "verify"] {
+        for (input, to) in [(&log, &log), (&log, &link), (&copy, &link), (&log, &other)] {
+            assert_refused(&appending(command, input, to));
+            assert!(fs::read(to).unwrap() == segment.bytes);
+        }
+    }
+    // The shell has created this file already, and the engine ignores it.
+    let output = appending("verify", &log, &other.with_file_name("report.txt"));
+    assert!(output.status.success() && output.stderr.starts_with(b"corelog-dump: warning"));
+}
+
+#[test]
+fn json_keeps_the_bytes_of_a_payload_that_is_not_utf8() {
+    let scratch = Scratch::new();
+    let mut segment = Segment::new(0, 0, &[]);
+    segment.push(0, &["\u{fffd}".into(), b"a\xff".to_vec(), b"\xc3".to_vec()]);
+    let log = segment.write(&scratch, "p");
+    for command in [
+        "show --ndjson",
+        "show --json",
+        "extract --format ndjson",
+        "follow --json --from start --limit 3",
+    ] {
+        let words: Vec<_> = command.split(' ').chain(["--payload", "text"]).collect();
+        let ran = dump(with_path(&words, &log)).expect(0);
+        let rows = match command {
+            "show --json" => ran.json()["messages"].as_array().unwrap().clone(),
+            _ => ran.lines(),
+        };
+        assert_eq!(rows[0].get("payload_base64"), None);
+        assert_eq!(rows[1]["payload"], "a\u{fffd}");
+        assert!(rows[1]["payload_base64"] == "Yf8=" && rows[2]["payload_base64"] == "ww==");
+        assert_fits(&rows[1], "show-message");
+        assert_eq!(ran.err.matches("not UTF-8").count(), 1, "{ran:?}");
+    }
+}
