@@ -26,7 +26,7 @@ secret=$directory/secret
 [ -s "$secret" ] || (umask 077 && head -c 32 /dev/urandom | base64 >"$secret")
 
 peer() { echo "127.0.0.1:$((port + 100 + $1))"; }
-cluster() { "$broker" --cluster-listen "$(peer 0)" --cluster-secret-file "$secret" --cluster "$@"; }
+cluster() { "$broker" --cluster-listen "$(peer 0)" --cluster-secret-file "$secret" cluster "$@"; }
 stop() {
   trap '' INT TERM
   # A node may end between the two commands.
@@ -70,7 +70,7 @@ cat <<EOF
 Connect to any node; clients find the leader:
   iggy --tcp-server-address 127.0.0.1:$port -u iggy -p ${password:-iggy} stream list
 Show the status:
-  $broker --cluster-listen $(peer 0) --cluster-secret-file $secret --cluster status
+  $broker cluster status --cluster-listen $(peer 0) --cluster-secret-file $secret
 Nodes 0 to 2 are the processes ${pids[*]}; kill the leader to see a failover.
 Logs are in $directory. Ctrl-C stops the cluster.
 EOF

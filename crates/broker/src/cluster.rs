@@ -69,8 +69,8 @@ enum Cause {
     #[error(transparent)]
     Credentials(CredentialsError),
     #[error(
-        "{} belongs to a cluster; set --cluster-listen and --cluster-secret-file, or copy it with --backup \
-         to run it as a single node",
+        "{} belongs to a cluster; set --cluster-listen and --cluster-secret-file, or copy it with \
+         `corelog-broker backup` to run it as a single node",
         .0.display()
     )]
     Member(PathBuf),

@@ -1,6 +1,6 @@
 //! The broker as a program.
 
-use std::io::{IsTerminal, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     let code = configure_and_run(&mut unknown);
     // These were not logged, because no log was started.
     for variable in unknown {
-        let _ = writeln!(std::io::stderr(), "corelog-broker: warning: {variable}");
+        warn(&variable);
     }
     code
 }
@@ -37,10 +37,15 @@ fn main() -> ExitCode {
 fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
     let settings = match config::read(std::env::args_os(), |name| std::env::var_os(name)) {
         Ok(settings) => settings,
-        // It also says what help there is, on standard output and with 0.
+        // This also prints the help and the version, to standard output and with status 0.
         Err(ConfigError::Flags(error)) => error.exit(),
+        Err(ConfigError::Document(text)) => return print(&text),
         Err(error) => return told(&error, USAGE),
     };
+    // The server logs its warnings, so that they have the format of its log.
+    if !settings.serves() {
+        settings.warnings().iter().for_each(|why| warn(why));
+    }
     // These commands check the few options that they use.
     let checks_itself = settings.rebuild.is_some()
         || settings.scrub
@@ -53,12 +58,23 @@ fn configure_and_run(unknown: &mut Vec<UnknownVariable>) -> ExitCode {
         return told(&error, 1);
     }
     if settings.print {
-        print!("{}", settings.printed());
-        return ExitCode::SUCCESS;
+        return print(&settings.printed());
     }
     match run(settings, unknown) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => told(&*error, 1),
+    }
+}
+
+fn warn(why: &dyn std::fmt::Display) {
+    let _ = writeln!(std::io::stderr(), "corelog-broker: warning: {why}");
+}
+
+/// Prints a command's whole output. A reader that stops early, such as `head`, is no failure.
+fn print(text: &str) -> ExitCode {
+    match std::io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != ErrorKind::BrokenPipe => told(&error, 1),
+        _ => ExitCode::SUCCESS,
     }
 }
 
@@ -154,7 +170,8 @@ fn restore(config: &Config, is_read_only: bool) -> Result<(), Box<dyn std::error
         report(
             "The bucket's catalog is lost or damaged, so the partitions were found by their objects. Users, \
              names and retention are lost, and ids and partition counts may differ: set them with \
-             `iggy stream update` and `iggy topic update`. If you have a backup, run --take-over on it instead.",
+             `iggy stream update` and `iggy topic update`. If you have a backup, run \
+             `corelog-broker tier take-over` on it instead.",
         );
     }
     let outcome = match is_read_only {
@@ -235,7 +252,8 @@ fn hand_over(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
     }
     report(&format!(
         "The bucket has the catalog, the users, and the messages and consumer offsets of all {} \
-         partitions. Leave this broker stopped, and run --restore with the same --tier and a new --data.",
+         partitions. Leave this broker stopped, and run `corelog-broker tier restore` with the same \
+         --tier and a new --data.",
         done.partitions
     ));
     Ok(())
@@ -259,7 +277,7 @@ fn report_unlisted(incarnations: &[u64]) {
     for incarnation in incarnations {
         report(&format!(
             "The objects under {incarnation}/ stay in the bucket, but no partition serves them. To read \
-             them, copy that directory to an empty prefix and run --restore from there."
+             them, copy that directory to an empty prefix and run `corelog-broker tier restore` from there."
         ));
     }
 }
@@ -273,7 +291,7 @@ fn scrub(config: &Config) -> Result<(), Box<dyn std::error::Error>> {
          unchecked: {unchecked}"
     );
     if damaged > repaired || unchecked > 0 {
-        let why = "some data is damaged or unavailable; see the broker's log, and list what is lost with --losses";
+        let why = "some data is damaged or unavailable; see the broker's log, and list what is lost with `corelog-broker losses`";
         return Err(why.into());
     }
     Ok(())
@@ -337,6 +355,7 @@ fn run(
 
 /// Until a signal comes, and then in order: see [`Broker::drain`].
 fn serve(settings: Settings) -> Result<(), Box<dyn std::error::Error>> {
+    settings.log_warnings();
     let mut signals = Signals::new([SIGHUP, SIGINT, SIGTERM])?;
     let mut broker = Broker::start(settings.broker)?;
     if let Some(password) = broker.made_password() {

@@ -22,11 +22,8 @@ pub enum TierDecision {
 }
 
 impl TierDecision {
-    pub(crate) const ALL: [TierDecision; 3] =
-        [TierDecision::Claim, TierDecision::Confirm, TierDecision::Discard];
-
-    /// The name of both the flag and the marker.
-    pub(crate) fn name(self) -> &'static str {
+    /// The name of the marker.
+    fn name(self) -> &'static str {
         match self {
             TierDecision::Claim => "tier-claim",
             TierDecision::Confirm => "tier-confirm",
@@ -56,7 +53,7 @@ impl TierDecision {
         let found =
             conflict.as_ref().map_or(String::new(), |it| format!(" The broker has reported {it}."));
         let effect = format!(
-            "--tier-discard deletes every topic and partition that only the bucket has, even while the broker runs.{found}"
+            "`corelog-broker tier discard` deletes every topic and partition that only the bucket has, even while the broker runs.{found}"
         );
         if self == TierDecision::Discard && !confirm(&effect) {
             return Err(io::Error::other(format!(
@@ -86,7 +83,7 @@ impl TierDecision {
         })?;
         Ok(match self {
             TierDecision::Claim => {
-                "Recorded. Restart the broker: it then takes a bucket that has no sound catalog. Another node's bucket needs --restore instead."
+                "Recorded. Restart the broker: it then takes a bucket that has no sound catalog. Another node's bucket needs `corelog-broker tier restore` instead."
             }
             TierDecision::Confirm => {
                 "Recorded. This directory replaces the original, which must stay stopped. No restart is needed."

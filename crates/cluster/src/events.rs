@@ -111,7 +111,7 @@ pub(crate) fn network_slow(why: &str) {
 }
 
 pub(crate) fn upgrade_available(level: u32) {
-    warn!(name: "upgrade_available", target: TARGET, { level }, "every member supports a higher level; run `--cluster upgrade`, after which no node can roll back");
+    warn!(name: "upgrade_available", target: TARGET, { level }, "every member supports a higher level; run `corelog-broker cluster upgrade`, after which no node can roll back");
 }
 
 pub(crate) fn snapshot_gap(partition: PartitionId, Range { start, end }: Range<u64>) {

@@ -22,7 +22,7 @@ const STALL: Duration = Duration::from_secs(10);
 
 const SUSPECT: &str = "this node is suspect: it may have lost entries, and does not vote until it has caught up \
     with a leader. An election needs a running majority without this mark; if there can be none, run \
-    `--cluster force-init` on the most current node";
+    `corelog-broker cluster force-init` on the most current node";
 const OUTSIDE: &str = "this node is in no cluster; initialise it, or add it to one";
 const REMOVED: &str =
     "this node was removed from its cluster; stop it, or `add` it again on a member";

@@ -111,7 +111,7 @@ impl fmt::Display for Status {
             0 => writeln!(f)?,
             level if level < Level::HIGHEST as u32 => writeln!(
                 f,
-                " Level {level}; run `--cluster upgrade` once every node has this release."
+                " Level {level}; run `corelog-broker cluster upgrade` once every node has this release."
             )?,
             level => writeln!(f, " Level {level}.")?,
         }

@@ -54,18 +54,20 @@ pub enum Condition {
     /// It is part of a tiered directory's backup, and no take-over has compared it with the bucket.
     #[error(
         "this directory is a backup, and accepts no sends until it has been compared with its bucket; \
-         stop the broker and run it with --take-over and --tier, and if the bucket is lost, with \
-         --keep-local and an empty one"
+         stop the broker and run `corelog-broker tier take-over` with its --data and --tier; if the \
+         bucket is lost, add --keep-local and name an empty one"
     )]
     RestoredBackup,
     /// The bucket holds other messages at its offsets.
-    #[error("the bucket holds other messages; stop the broker and run it with --take-over")]
+    #[error(
+        "the bucket holds other messages; stop the broker and run `corelog-broker tier take-over`"
+    )]
     Diverged,
     /// The bucket holds the offsets that it would assign next, or it is part of an outdated directory and
     /// could not be compared in time.
     #[error(
         "the bucket holds later messages, or cannot be compared with this outdated directory; stop \
-         the broker and run it with --take-over"
+         the broker and run `corelog-broker tier take-over`"
     )]
     BehindBucket,
     /// A write or a sync has failed.
@@ -77,19 +79,19 @@ pub enum Condition {
     /// Its last batches may have been in a journal that is missing or damaged.
     #[error(
         "the partition is read-only because part of its journal is lost; restore the journal and \
-         restart, or accept the loss with `corelog-broker --losses`"
+         restart, or accept the loss with `corelog-broker losses`"
     )]
     JournalLost,
     /// Its directory is missing or empty.
     #[error(
         "the partition has lost its files, and only serves what the bucket holds; put back its \
-         directory and restart, or accept the loss with `corelog-broker --losses`"
+         directory and restart, or accept the loss with `corelog-broker losses`"
     )]
     DirectoryLost,
     /// Its active segment or its journal is no longer at its path. This ends if the same file returns.
     #[error(
         "the partition's directory, active segment or journal was removed, moved or replaced; move the \
-         original back, or restart and then accept any loss with `corelog-broker --losses`"
+         original back, or restart and then accept any loss with `corelog-broker losses`"
     )]
     FilesRemoved,
 }

@@ -272,7 +272,7 @@ pub enum OpenError {
     },
     /// The directory must exist and does not.
     #[error(
-        "{} is missing or empty: put back the directory, or accept its loss with `corelog-broker --losses`",
+        "{} is missing or empty: put back the directory, or accept its loss with `corelog-broker losses`",
         dir.display()
     )]
     Missing {
@@ -286,7 +286,7 @@ pub enum OpenError {
         dir.display(),
         match found < expected {
             true => "its files are older than the partition, as after a purge that they missed; ",
-            false => "run `corelog-broker --rebuild-catalog` if a single node's catalog is an old copy, ",
+            false => "run `corelog-broker rebuild-catalog` if a single node's catalog is an old copy, ",
         }
     )]
     OtherIncarnation {
@@ -361,7 +361,7 @@ pub enum TrimError {
     /// The directory is a backup or is fenced, or the partition differs from its bucket. Nothing was removed.
     #[display(
         "nothing was deleted, because the bucket may be ahead of this directory; stop the broker and \
-         run it with --take-over"
+         run `corelog-broker tier take-over`"
     )]
     NotCurrent,
 }

@@ -4,8 +4,8 @@ use corelog_format::tier::{CATALOG_KEY, ObjectError};
 use corelog_io::IoError;
 use corelog_io::store::{StoreError, StoreErrorKind};
 
-const RECLAIM: &str = "run --tier-claim on its owner's data directory and restart that node, \
-                       or run --take-over --keep-local on a backup";
+const RECLAIM: &str = "run `corelog-broker tier claim` on its owner's data directory and restart that \
+                       node, or run `corelog-broker tier take-over --keep-local` on a backup";
 
 /// Why something was not uploaded, published, evicted or deleted. Local data is not affected.
 #[derive(Debug, thiserror::Error)]
@@ -20,8 +20,8 @@ pub enum TierError {
     /// Another data directory owns the bucket, or a newer copy of this one.
     #[error(
         "another data directory owns the bucket, so this one only reads it; check the URL, or stop \
-         this node and run --take-over if it is a copy or a former owner, and otherwise --restore \
-         into a new directory"
+         this node and run `corelog-broker tier take-over` if it is a copy or a former owner, and \
+         otherwise `corelog-broker tier restore` into a new directory"
     )]
     Fenced,
     /// The bucket has no catalog, although one was expected.
@@ -39,15 +39,16 @@ pub enum TierError {
     /// The bucket has no sound catalog, but segments that are not this data directory's.
     #[error(
         "the bucket has segments of another data directory, and no sound object `{CATALOG_KEY}`; run \
-         --restore into a new directory to recover them, or use an empty prefix"
+         `corelog-broker tier restore` into a new directory to recover them, or use an empty prefix"
     )]
     Occupied,
     /// The bucket's catalog has changes that the local one lacks.
     #[error(
         "the local catalog is lost, rebuilt or older than the bucket's, so nothing is uploaded; \
-         mount any missing directory, stop this node and run --rebuild-catalog, or --restore into a \
-         new directory; to keep the local catalog and delete what only the bucket has, run \
-         --tier-discard; a member of a cluster needs an empty directory and --cluster replace instead"
+         mount any missing directory, stop this node and run `corelog-broker rebuild-catalog`, or \
+         `corelog-broker tier restore` into a new directory; to keep the local catalog and delete \
+         what only the bucket has, run `corelog-broker tier discard`; a member of a cluster needs an \
+         empty directory and `corelog-broker cluster replace` instead"
     )]
     Outdated,
     /// The store accepted a write whose condition did not hold.
@@ -72,8 +73,8 @@ pub enum TierError {
     /// The bucket and the local files hold different logs.
     #[error(
         "the bucket and the local files differ at offset {offset}; stop this node and run \
-         --take-over to adopt a bucket that is only ahead, or --take-over --keep-local to keep the \
-         local messages and set the bucket's aside"
+         `corelog-broker tier take-over` to adopt a bucket that is only ahead, or add --keep-local to \
+         keep the local messages and set the bucket's aside"
     )]
     Diverged {
         /// Where they differ.
@@ -94,8 +95,8 @@ pub enum TierError {
     /// The data directory is new, and the bucket has another one's data.
     #[error(
         "this data directory is new, and the bucket has the data of another; to continue with that \
-         data, stop this node and run --restore with the same --data and --tier; to start empty, or \
-         as a node of a cluster, use an empty prefix"
+         data, stop this node and run `corelog-broker tier restore` with the same --data and --tier; \
+         to start empty, or as a node of a cluster, use an empty prefix"
     )]
     NotRestored,
     /// The data directory is new, and its bucket was not read yet.

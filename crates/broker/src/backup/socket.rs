@@ -198,7 +198,7 @@ pub(super) fn read_request(mut peer: &UnixStream) -> io::Result<Command> {
     let path = path.map(|path| PathBuf::from(OsStr::from_bytes(path)));
     path.filter(|path| path.is_absolute())
         .map(|to| Command::Backup(Request { to, is_self_contained }))
-        .ok_or_else(|| io::Error::other("unknown request; use corelog-broker --backup"))
+        .ok_or_else(|| io::Error::other("unknown request; use corelog-broker backup"))
 }
 
 /// A peer that has disconnected misses the reply; the log has the outcome too.

@@ -6,11 +6,15 @@
 //! | `kinds` | parsing and formatting of sizes, durations and words |
 //! | `address`, `path` | host names, and paths that start with `~` |
 //! | `file` | the TOML file |
-//! | `flags` | the command line |
+//! | `subcommands` | the table of all commands |
+//! | `released_flags` | translates the flags that selected a command in earlier releases |
+//! | `grammar` | clap's tree, the help, completions and manual pages |
+//! | `flags` | a parsed command line |
 //! | `password` | the root password and its file |
 //! | `variables` | variables that set no option |
 //! | `read` | merges the sources |
 //! | `check` | ranges and conflicts |
+//! | `ineffective` | options of a feature that is off |
 //!
 //! The option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the environment
 //! and `log_level` in the file. Flags override the environment, which overrides the file.
@@ -19,11 +23,15 @@ mod address;
 mod check;
 mod file;
 mod flags;
+mod grammar;
+mod ineffective;
 mod kinds;
 mod options;
 mod password;
 mod path;
 mod read;
+mod released_flags;
+mod subcommands;
 mod variables;
 
 use std::path::PathBuf;
@@ -50,7 +58,11 @@ pub struct Settings {
     password_file: Option<PathBuf>,
     /// Where each option is from, in the order of the table.
     sources: Vec<Source>,
-    /// True where the operator wants to see all this instead of a broker.
+    /// The command line names no command.
+    serves: bool,
+    /// Options that have no effect.
+    warnings: Vec<String>,
+    /// Whether to print the configuration and exit.
     pub print: bool,
     /// Rebuild the catalog instead of serving, and give adopted topics this configuration.
     pub rebuild: Option<corelog::TopicConfig>,
@@ -94,6 +106,9 @@ pub enum ConfigError {
     /// The command line is invalid, or requests the help or the version.
     #[error("{0}")]
     Flags(#[source] Box<clap::Error>),
+    /// The command line requests this completion script or manual page. Print it and exit with 0.
+    #[error("{0}")]
+    Document(String),
     /// The file is unreadable, is not TOML, or has an invalid key or value.
     #[error("{}{}: {why}", path.display(), line.map_or(String::new(), |n| format!(":{n}")))]
     File {
@@ -118,4 +133,10 @@ pub enum ConfigError {
     /// An option is out of range or conflicts with others.
     #[error("{0}")]
     Invalid(String),
+}
+
+impl From<clap::Error> for ConfigError {
+    fn from(error: clap::Error) -> ConfigError {
+        ConfigError::Flags(Box::new(error))
+    }
 }

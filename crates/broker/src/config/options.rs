@@ -1,4 +1,4 @@
-//! The table of all options. Flags, variables, the file, `--print-config` and `--help` follow it.
+//! The table of all options. Flags, variables, the file, `print-config` and `--help` follow it.
 
 use std::fmt::Write;
 use std::net::SocketAddr;
@@ -90,6 +90,8 @@ pub(super) fn defaults() -> Settings {
         stop_timeout: Duration::from_secs(10),
         sources: vec![super::Source::Default; OPTIONS.len()],
         password_file: None,
+        serves: true,
+        warnings: Vec::new(),
         print: false,
         rebuild: None,
         backup: None,
@@ -234,7 +236,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("scrub_bytes_per_second", "SIZE", in Size, broker.scrub_bytes_per_second,
         "How fast the scrubber reads"),
     option!("cluster_listen", "ADDRESS" or "off", Option<SocketAddr>, broker.cluster.listen,
-        "Be a node of a cluster, and listen here for other nodes and for --cluster commands"),
+        "Be a node of a cluster, and listen here for other nodes and for `corelog-broker cluster`"),
     option!("cluster_secret_file", "FILE", Option<PathBuf>, broker.cluster.secret_file,
         "File with a secret of at least 16 bytes that all nodes of the cluster share"),
     option!("cluster_second_secret_file", "FILE", Option<PathBuf>, broker.cluster.second_secret_file,
@@ -250,7 +252,7 @@ pub(super) const OPTIONS: &[Opt] = &[
     option!("cluster_checkpoint", "TIME", Duration, broker.cluster.checkpoint_every,
         "Longest time between checkpoints; a node that lags more catches up from a snapshot"),
     option!("skip_damage", "BOOL", bool, broker.skip_damage,
-        "Let polls skip all damage, present and future. Prefer --losses, which accepts chosen losses"),
+        "Let polls skip all damage, present and future. Prefer `corelog-broker losses`, which accepts chosen losses"),
     option!("retention_ignores_consumers", "BOOL", bool, broker.retention_ignores_consumers,
         "Let retention delete messages that consumers have not read"),
     option!("log_level", "LEVEL", in Word, log_level,

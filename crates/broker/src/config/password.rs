@@ -13,7 +13,7 @@ const OPTION: &str = "root_password_file";
 const FILE_BYTES_MAX: u64 = 4096;
 
 /// Sets the password from `variable` or from the file, whichever has the higher precedence. The file is
-/// read only if `is_needed`: the user of a command such as `--backup` may have no access to it.
+/// read only if `is_needed`: the user of a command such as `backup` may have no access to it.
 pub(super) fn resolve(
     settings: &mut Settings,
     variable: Option<OsString>,

@@ -1,12 +1,13 @@
-//! All that an operator said, together.
+//! Merges the command line, the environment and the file.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 
 use super::flags::Flags;
 use super::options::{OPTIONS, Opt, defaults};
-use super::{ConfigError, Settings, Source, file, password, path};
+use super::{ConfigError, Settings, Source, file, ineffective, password, path};
 use crate::PASSWORD_VARIABLE;
+use crate::log::Events;
 
 /// Reads the command line, the environment, and the file that one of them names. `variable` looks up
 /// a variable of the environment.
@@ -18,18 +19,13 @@ pub fn read(
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
     let flags = Flags::parse(args)?;
-    let mut settings = Settings { print: flags.print(), rebuild: flags.rebuild(), ..defaults() };
-    settings.restore = flags.has("restore");
-    (settings.read_only, settings.self_contained) =
-        (flags.has("read-only"), flags.has("self-contained"));
-    (settings.take_over, settings.hand_over) = (flags.take_over(), flags.has("hand-over"));
-    (settings.scrub, settings.yes) = (flags.has("scrub"), flags.has("yes"));
-    (settings.losses, settings.tier_decision) = (flags.losses(), flags.tier_decision());
+    let mut settings = defaults();
+    flags.select_command(&mut settings);
     let expand = |name: &str, text: &OsStr| {
         let expanded = path::expand(text, variable("HOME"));
         expanded.map_err(|why| ConfigError::Value { name: name.to_owned(), why })
     };
-    settings.backup = flags.backup().map(|to| expand("--backup", to.as_os_str())).transpose()?;
+    settings.backup = settings.backup.map(|to| expand("backup", to.as_os_str())).transpose()?;
     let named = match flags.config() {
         Some(path) => Some(expand("--config", path.as_os_str())),
         None => variable("CORELOG_CONFIG").map(|text| expand("CORELOG_CONFIG", &text)),
@@ -65,6 +61,9 @@ pub fn read(
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
+    if flags.configures_server() {
+        settings.warnings.extend(ineffective::warnings(&settings));
+    }
     Ok(settings)
 }
 
@@ -85,6 +84,21 @@ fn set(
 }
 
 impl Settings {
+    /// True if the command line names no command, so that the program serves clients.
+    pub fn serves(&self) -> bool {
+        self.serves
+    }
+
+    /// One message for each option that was accepted but has no effect.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Logs the event `option_ignored` for each of the [warnings](Settings::warnings).
+    pub fn log_warnings(&self) {
+        self.warnings.iter().for_each(|why| Events::default().option_ignored(why));
+    }
+
     /// The effective options and their sources, as a TOML file. The password is omitted.
     pub fn printed(&self) -> String {
         let mut out = String::from(

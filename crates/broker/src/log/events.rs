@@ -75,6 +75,7 @@ pub(crate) struct Events {
     tls_expiring: Pace,
     tls_expired: Pace,
     variable_unknown: Pace,
+    option_ignored: Pace,
 }
 
 impl Events {
@@ -98,7 +99,7 @@ impl Events {
             password_ignored,
             WARN,
             {},
-            "the configured root password differs from the cluster's and is ignored; `--cluster reset-password` sets it"
+            "the configured root password differs from the cluster's and is ignored; `corelog-broker cluster reset-password` sets it"
         );
     }
 
@@ -190,6 +191,10 @@ impl Events {
             "this environment variable is ignored; see corelog-broker --help");
     }
 
+    pub(crate) fn option_ignored(&self, why: &str) {
+        tell!(self, option_ignored, WARN, { why, }, "an option has no effect");
+    }
+
     pub(crate) fn tls_ca_certificate(&self, path: &Path) {
         tell!(self, tls_ca_certificate, WARN, { path = %path.display(), },
             "Iggy clients reject a CA certificate as a server's; issue one with \
@@ -269,7 +274,7 @@ impl Events {
     pub(crate) fn partition_read_only(&self, partition: PartitionId, accept: &Path) {
         tell!(self, partition_read_only, ERROR, { %partition, accept = %accept.display(), },
             "the partition may have lost journaled batches and stays read-only; restore the \
-             journal and restart, or accept the loss with `corelog-broker --losses`");
+             journal and restart, or accept the loss with `corelog-broker losses`");
     }
 
     pub(crate) fn backup_started(&self, path: &Path) {

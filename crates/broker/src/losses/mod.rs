@@ -1,4 +1,4 @@
-//! The `--losses` command: lists what no copy holds, and accepts the chosen losses after a confirmation.
+//! The `losses` command: lists what no copy holds, and accepts the chosen losses after a confirmation.
 
 mod recovery;
 pub(crate) mod service;
@@ -17,7 +17,7 @@ const LISTED_MIN: usize = 1000;
 const RETRY: &str = "Run this again once the causes above are resolved";
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What `--losses` does.
+/// What `corelog-broker losses` does.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LossOptions {

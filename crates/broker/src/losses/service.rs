@@ -1,4 +1,4 @@
-//! The requests of the `--losses` command, and their execution on an open engine.
+//! The requests of the `losses` command, and their execution on an open engine.
 
 use std::error::Error;
 use std::io;
@@ -107,7 +107,7 @@ fn accept(
     };
     let replies = decisions.iter().zip(outcomes).map(|(decision, outcome)| match outcome {
         Ok(_) if let Some(why) = replicate(&decision.id) => Reply::Failed(format!(
-            "this node has recorded it, but no majority has ({why}). Run `--losses --full` on the \
+            "this node has recorded it, but no majority has ({why}). Run `corelog-broker losses --full` on the \
              other nodes, which then adopt it"
         )),
         Ok(effective) => Reply::Accepted {

@@ -173,7 +173,8 @@ fn a_lost_journal_leaves_partitions_read_only_until_that_is_accepted() {
     Run::with_messages(&data, 3).stop();
     fs::remove_file(data.join("journal/0.journal")).unwrap();
     let mut run = Run::start(&data, JOURNAL);
-    let names_the_remedy = |why: &str| why.lines().all(|line| line.contains("--losses"));
+    let names_the_remedy =
+        |why: &str| why.lines().all(|line| line.contains("corelog-broker losses"));
     until("explained", || run.http.get("/ready"), |it| it.0 == 503 && names_the_remedy(&it.1));
     run.program.await_log("partition_read_only");
     // This opens every partition.

@@ -29,6 +29,7 @@ mod repeats;
 mod replay;
 mod shapes;
 mod stopping;
+mod subcommands;
 #[path = "../support/mod.rs"]
 mod support;
 mod sync_interval;

@@ -200,10 +200,10 @@ impl Nodes {
         output(&self.program().args(args))
     }
 
-    /// The program that sends a `--cluster` command to `node`.
+    /// The program that sends a `cluster` command to `node`.
     pub(crate) fn administer(&self, node: usize, words: &[&str]) -> Launcher {
         let launcher = self.program().args(["--cluster-listen", &self.peer(node)]);
-        launcher.flags("--cluster-secret-file plain --cluster").args(words)
+        launcher.flags("--cluster-secret-file plain cluster").args(words)
     }
 
     pub(crate) fn command(&self, node: usize, words: &[&str]) -> Result<String, String> {

@@ -334,7 +334,7 @@ impl Peers {
             Ok(_) => Err(format!("node {id} has not caught up; see its /ready")),
             Err(error) => Err(format!(
                 "node {id} is down or runs an older release ({error}); start or upgrade it, or run \
-                 `--cluster remove {id}` if it is lost for good"
+                 `corelog-broker cluster remove {id}` if it is lost for good"
             )),
         }
     }

@@ -73,7 +73,7 @@ pub(crate) async fn send(
                 Fetched::Deleted(start) if level == Level::One => start,
                 Fetched::Missing(_) if level == Level::One => {
                     return Err(io::Error::other(format!(
-                        "no node has a sound copy of {} at offset {next}; run `--cluster upgrade` to copy the rest",
+                        "no node has a sound copy of {} at offset {next}; run `corelog-broker cluster upgrade` to copy the rest",
                         life.id()
                     )));
                 }

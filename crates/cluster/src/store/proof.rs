@@ -145,7 +145,7 @@ impl<'s> Proof<'s> {
                 {
                     return Err(failed(life)(format!(
                         "its messages differ from the cluster's, so this node is {WAITING}; start \
-                         the other nodes, or run `--cluster force-init` if they are lost"
+                         the other nodes, or run `corelog-broker cluster force-init` if they are lost"
                     )));
                 }
                 _ => break,

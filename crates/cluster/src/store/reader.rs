@@ -21,7 +21,7 @@ const REQUEST_BYTES: usize = 1 << 20;
 /// How long a leader waits for the commit of an entry whose batch it cannot find.
 const COMMIT_TIME: Duration = Duration::from_secs(2);
 const NO_COPY: &str = "no other node has it; if the others cannot elect a leader, run \
-    `--cluster force-init` on the most current node";
+    `corelog-broker cluster force-init` on the most current node";
 
 impl RaftLogReader<Types> for Store {
     async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<Entry>>

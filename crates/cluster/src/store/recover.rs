@@ -40,7 +40,7 @@ fn not_opened(life: Life, error: ControlError) -> io::Error {
     {
         let why = "its directory is missing; mount it and restart. If its volume is lost, remove the \
                    link to it and restart, which copies the messages from the peers; a node without peers \
-                   accepts the loss with `corelog-broker --losses`";
+                   accepts the loss with `corelog-broker losses`";
         return failed(life)(why);
     }
     failed(life)(error)

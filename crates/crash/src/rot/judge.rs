@@ -153,7 +153,7 @@ impl<'a> Trial<'a> {
         let id = self.partition.id;
         let is_refused = || match client.append_blocking(id, sent(id, 0), Ack::Durable) {
             Err(AppendError::Storage(error @ storage::AppendError::Poisoned(_)))
-                if error.to_string().contains("--losses") =>
+                if error.to_string().contains("corelog-broker losses") =>
             {
                 Ok(())
             }

@@ -56,7 +56,7 @@ pub enum CatalogError {
     /// The catalog's contents are invalid.
     #[error(
         "cannot use {path}: {why}. The logs are untouched: restore a copy of the catalog, or \
-         on a single node run `corelog-broker --rebuild-catalog` with the same `--data`"
+         on a single node run `corelog-broker rebuild-catalog` with the same `--data`"
     )]
     Damaged {
         /// The file, if known.
@@ -158,7 +158,7 @@ pub enum ChangeError {
     /// The directory of a new partition holds data that the catalog does not list.
     #[error(
         "{} holds data that the catalog does not list: move it away and restart, or on a single \
-         node run `corelog-broker --rebuild-catalog` to adopt it",
+         node run `corelog-broker rebuild-catalog` to adopt it",
         partition_path(*.partition)
     )]
     Unlisted {

@@ -117,7 +117,7 @@ pub enum BackupError {
     /// loss was not accepted.
     #[error(
         "cannot back up offsets {} to {} of {partition}: {object} is missing or damaged; check \
-         the tier's URL, put the object back, or run `corelog-broker --losses --full` with the same \
+         the tier's URL, put the object back, or run `corelog-broker losses --full` with the same \
          --data and --tier to review and accept the loss",
         offsets.start, offsets.end.saturating_sub(1)
     )]

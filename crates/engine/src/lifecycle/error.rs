@@ -38,7 +38,7 @@ pub enum OpenError {
         path: std::path::PathBuf,
     },
     /// A take-over of the bucket was interrupted.
-    #[error("the take-over by {} is incomplete; run `corelog-broker --take-over` again", path.display())]
+    #[error("the take-over by {} is incomplete; run `corelog-broker tier take-over` again", path.display())]
     IncompleteTakeOver {
         /// The directory.
         path: std::path::PathBuf,
@@ -61,7 +61,7 @@ pub enum OpenError {
     /// A journal has batches of partitions that were created after this copy of the catalog.
     #[error(
         "{} has batches of partitions that the catalog does not list, so the catalog is an old \
-         copy; put back the current one, or on a single node run `corelog-broker --rebuild-catalog`",
+         copy; put back the current one, or on a single node run `corelog-broker rebuild-catalog`",
         path.display()
     )]
     CatalogOlderThanJournal {

@@ -278,7 +278,7 @@ impl Journals {
         self.events.journal_lost(&loss, victims.len(), self.marker().path());
         let why = format!(
             "{}, so this partition's last batches may be lost; restore the file and restart, or \
-             accept the loss with `corelog-broker --losses`",
+             accept the loss with `corelog-broker losses`",
             loss.source
         );
         let why = Arc::new(IoError::new(IoOp::Read, &path, io::Error::other(why)));

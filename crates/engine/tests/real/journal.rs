@@ -149,7 +149,7 @@ fn assert_read_only(client: &Client, ids: &[PartitionId]) {
             "{error}"
         );
         let text = error.to_string();
-        assert!(text.contains("0.journal") && text.contains("--losses"), "{text}");
+        assert!(text.contains("0.journal") && text.contains("corelog-broker losses"), "{text}");
         assert!(poll_all(client, *id, 0, 1 << 20).is_empty());
     }
 }

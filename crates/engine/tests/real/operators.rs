@@ -121,7 +121,7 @@ fn a_lost_or_damaged_catalog_is_rebuilt() {
         junk.map_or_else(|| fs::remove_file(&catalog), |len| fs::write(&catalog, vec![7; len]))
             .unwrap();
         let error = builder(&dir, 1).open().map(drop).unwrap_err().to_string();
-        assert!(error.contains("--rebuild-catalog"), "{error}");
+        assert!(error.contains("corelog-broker rebuild-catalog"), "{error}");
         rebuild_catalog(&dir, TopicConfig::default()).unwrap();
         assert_eq!(served(&dir), ["stream-0/topic-0=3"]);
     }
@@ -298,7 +298,7 @@ fn an_emptied_directory_is_not_served_until_the_loss_is_accepted() {
     assert!(engine.client().reopen_partition_blocking(P).is_err());
     let error = engine.client().watermarks_blocking(P).unwrap_err().to_string();
     assert!(error.contains(partition.to_str().unwrap()), "{error}");
-    assert!(error.contains("--losses") && names(&partition, "").is_empty(), "{error}");
+    assert!(error.contains("corelog-broker losses") && names(&partition, "").is_empty(), "{error}");
     drop(engine);
     fs::write(&marker, "").unwrap();
     assert!(served(&dir) == ["s/t=0"] && !marker.exists());

@@ -53,7 +53,7 @@ fn append_errors() -> Vec<(AppendError, &'static [&'static str])> {
         (AppendError::Offsets(Arc::new(io_error())), IO),
         (AppendError::Poisoned(fault()), FAULT),
         (AppendError::Closed, NOWHERE),
-        (AppendError::OutOfService(Condition::BehindBucket), &["--take-over"]),
+        (AppendError::OutOfService(Condition::BehindBucket), &["corelog-broker tier take-over"]),
         (AppendError::OffsetsExhausted { next_offset: u64::MAX }, &["from 18446744073709551615"]),
         (AppendError::Conflict(7), &["offset 7"]),
         (AppendError::Replaced, &["purged"]),
@@ -141,7 +141,10 @@ fn open_errors() -> Vec<(OpenError, &'static [&'static str])> {
             OpenError::NewerFormat { path: "/data/p/0.log".into(), why },
             &["/data/p/0.log", "byte 52", "newer format"],
         ),
-        (OpenError::Missing { dir: "/data/p".into() }, &["/data/p is missing", "--losses"]),
+        (
+            OpenError::Missing { dir: "/data/p".into() },
+            &["/data/p is missing", "corelog-broker losses"],
+        ),
         (OpenError::Config(config), &["segment_size = 1", "from 2 to 3"]),
         (OpenError::Locked { path: PATH.into() }, &[PATH]),
         (OpenError::Manifest { path: PATH.into(), why: newer }, &[PATH, "version 9"]),
@@ -177,7 +180,7 @@ fn trim_errors() -> Vec<(TrimError, &'static [&'static str])> {
         (TrimError::Remove { start: 42, error: io_error() }, &["begins at 42", PATH, "byte 8192"]),
         (TrimError::Poisoned(fault()), FAULT),
         (TrimError::Closed, NOWHERE),
-        (TrimError::NotCurrent, &["--take-over"]),
+        (TrimError::NotCurrent, &["corelog-broker tier take-over"]),
         (TrimError::BackupRunning, &["backup", "retry"]),
     ]
 }

@@ -34,7 +34,7 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         let end = empty_at(remote.end(), remote.last_timestamp);
         let why = format!(
             "the partition's files are missing, so it only serves what the bucket holds; put them back and restart, \
-             or accept their loss with `corelog-broker --losses` to continue at offset {}",
+             or accept their loss with `corelog-broker losses` to continue at offset {}",
             end.next_offset
         );
         let fault = IoError::other(IoOp::Open, &place.dir, why);

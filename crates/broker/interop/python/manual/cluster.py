@@ -26,7 +26,7 @@ class Node:
     def command(self, pattern: str, variables: str = "", **placeholders: str) -> str:
         """Run a row of the table of commands."""
         row = CLUSTER.inline(f"^{pattern}$", **placeholders)
-        line = CLUSTER.inline("--cluster COMMAND", nodeN=self.name, COMMAND=row)
+        line = CLUSTER.inline("cluster COMMAND", nodeN=self.name, COMMAND=row)
         return self.shell.run(f"{variables} {line}")
 
 
@@ -66,7 +66,7 @@ def three_hosts() -> None:
     second.client.password = "another"
     second.client.expect("one two three")
 
-    second.shell.run("corelog-broker --config node2.toml --backup /srv/single")
+    second.shell.run("corelog-broker backup --config node2.toml /srv/single")
     with Shell().serving("corelog-broker --data /srv/single"):
         Client(password="another").expect("one two three")
 

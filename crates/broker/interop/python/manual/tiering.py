@@ -36,7 +36,7 @@ def populate(store: str) -> Shell:
 
 def move_and_return(store: str) -> None:
     shell = populate(store)
-    shell.run(TIERING.inline("--restore --read-only"))
+    shell.run(TIERING.inline("tier restore .*--read-only"))
     with shell.serving(broker().replace("--data data", "--data drill")):
         client.expect("evicted")
 
@@ -75,7 +75,7 @@ def tier_markers() -> None:
     shell.run("mv data original; cp -a original data")
     with shell.serving(broker()):
         client.wait_metric("corelog_tier_unconfirmed")
-        shell.run(TIERING.inline("corelog-broker .*--tier-confirm"))
+        shell.run(TIERING.inline("corelog-broker tier confirm"))
         client.wait_metric("corelog_tier_unconfirmed", lambda value: value == 0)
         client.expect("evicted active")
 
@@ -86,7 +86,7 @@ def tier_markers() -> None:
     shell.run("cp older.redb data/catalog.redb; rm -r data/streams/0/topics/1")
     with shell.serving(broker()):
         client.wait_metric("corelog_tier_catalog_outdated")
-        shell.run(TIERING.inline("corelog-broker .*--tier-discard"))
+        shell.run(TIERING.inline("corelog-broker tier discard"))
     with shell.serving(broker()):
         send_to_bucket("next")
         client.expect("evicted active next")
@@ -94,7 +94,7 @@ def tier_markers() -> None:
     shell.run('rm -r "${TIER:?}"/*')
     with shell.serving(broker()):
         client.wait_metric("corelog_tier_catalog_errors_total")
-        shell.run(TIERING.inline("corelog-broker .*--tier-claim"))
+        shell.run(TIERING.inline("corelog-broker tier claim"))
     with shell.serving("export CORELOG_SKIP_DAMAGE=true\n" + broker()):
         send_to_bucket("claimed")
         assert client.words()[-1] == "claimed"

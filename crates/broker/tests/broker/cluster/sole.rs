@@ -23,7 +23,7 @@ fn invalid_options_are_named() {
         (format!("{node} --advertise example"), "expected a host and a port"),
         (format!("{node} --cluster-tls-ca secret"), "needs tls_cert"),
         (format!("{node} --cluster-checkpoint 1ms"), "at least 100ms"),
-        (format!("{node} --cluster grow"), "expected status, init, add"),
+        (format!("{node} --cluster grow"), "unrecognized subcommand 'grow'"),
     ] {
         let only_check = (!args.contains("grow")).then_some("--print-config");
         let args: Vec<&str> = args.split(' ').chain(["--data", "d"]).chain(only_check).collect();

@@ -36,10 +36,10 @@ fn row(condition: Condition) -> Option<(&'static [Command], &'static str)> {
         Serving => (&[], ""),
         NoStore => (&[PollEvicted, Scrub, Losses, HandOver], "--tier"),
         OffsetsUnread => (&[Ready, Backup, Scrub, Send, HandOver], "consumer_offsets"),
-        Diverged => (&[Ready, HandOver], "--take-over"),
-        RestoredBackup | BehindBucket => (&[Ready, Send, HandOver], "--take-over"),
-        JournalLost => (&[Ready, Backup, Losses, Send, HandOver], "--losses"),
-        DirectoryLost => (&[Ready, Backup, Scrub, Losses, Send, HandOver], "--losses"),
+        Diverged => (&[Ready, HandOver], "tier take-over"),
+        RestoredBackup | BehindBucket => (&[Ready, Send, HandOver], "tier take-over"),
+        JournalLost => (&[Ready, Backup, Losses, Send, HandOver], "corelog-broker losses"),
+        DirectoryLost => (&[Ready, Backup, Scrub, Losses, Send, HandOver], "corelog-broker losses"),
         // It does not outlast a restart; `losses.rs` follows its remedy.
         FilesRemoved => return None,
         Reconciling | Starting | Refilling | Stopping | Closed | Poisoned => return None,
@@ -82,12 +82,12 @@ fn cause(place: &Place, condition: Condition) {
 fn follow(place: &Place, condition: Condition, remedy: &str) {
     match remedy {
         "consumer_offsets" => fs::remove_file(place.path(PARTITION).join(remedy)).unwrap(),
-        "--take-over" if condition == Condition::Diverged => {
+        "tier take-over" if condition == Condition::Diverged => {
             run(place, "data", remedy, 1, "--keep-local");
             run(place, "data", "--take-over --keep-local", 0, "kept the local messages");
         }
-        "--take-over" => run(place, "data", remedy, 0, "next offset 8"),
-        "--losses" => run(place, "data", "--losses --accept all --yes", 0, "Accepted"),
+        "tier take-over" => run(place, "data", remedy, 0, "next offset 8"),
+        "corelog-broker losses" => run(place, "data", "--losses --accept all --yes", 0, "Accepted"),
         _ => {}
     }
 }
@@ -123,8 +123,11 @@ fn check(place: &Place, tier: &str, failing: &[Command], remedy: &str) -> Vec<St
                 cli("--hand-over")
             }
         };
-        let remedy =
-            if (command, remedy) == (Losses, "--losses") { "--accept all" } else { remedy };
+        let remedy = if (command, remedy) == (Losses, "corelog-broker losses") {
+            "--accept all"
+        } else {
+            remedy
+        };
         let lacks_remedy = |text: &String| !text.contains(remedy) || text.contains("no progress");
         if has_succeeded == must_fail || (must_fail && text.as_ref().is_some_and(lacks_remedy)) {
             let log = process.as_ref().map(|it| it.log());

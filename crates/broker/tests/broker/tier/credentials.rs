@@ -46,7 +46,7 @@ fn a_lost_catalog_fails_readiness_with_its_remedies() {
     fs::remove_dir_all(place.path("data/streams")).unwrap();
     let run = place.start("data", "");
     run.await_value("catalog_outdated", 1);
-    run.http.await_get("/ready", 503, "--restore");
+    run.http.await_get("/ready", 503, "tier restore");
     run.program.await_log("tier_catalog_outdated");
     place.restore("new").run().success();
     drop(run);

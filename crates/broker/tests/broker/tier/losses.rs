@@ -105,7 +105,7 @@ fn a_running_broker_gives_up_a_directory() {
     run(&place, "data", "--losses", 1, "any from 0 on");
     assert!(!place.path(PARTITION).exists());
     let mut broker = place.start("data", "");
-    broker.http.await_get("/ready", 503, "--losses");
+    broker.http.await_get("/ready", 503, "corelog-broker losses");
     run(&place, "data", "--losses --accept 0/0/0 --yes", 0, "Accepted 0/0/0.");
     broker.send(0..1);
     assert_eq!(broker.check(0), 1);
@@ -117,7 +117,7 @@ fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
     drop(place.filled(13));
     damage(&objects(&place, "log")[0], 1);
     fs::remove_file(&objects(&place, "log")[1]).unwrap();
-    run(&place, "data", "--backup failed --self-contained", 1, "--losses");
+    run(&place, "data", "--backup failed --self-contained", 1, "corelog-broker losses");
     fs::create_dir(place.path("foreign")).unwrap();
     fs::copy(place.path("cold/catalog"), place.path("foreign/catalog")).unwrap();
     run(&place, "data", "--losses --tier off", 1, "name its bucket");
@@ -140,7 +140,7 @@ fn accepted_losses_of_evicted_objects_reach_backups_and_restores() {
     drop(broker);
     assert_eq!(consume(&mut place.start("whole", "--tier off")), rest);
 
-    run(&place, "data", "--hand-over", 0, "--restore");
+    run(&place, "data", "--hand-over", 0, "tier restore");
     run(&place, "new", "--restore", 0, "Restored 1");
     let mut broker = place.start("new", "");
     assert_eq!(consume(&mut broker), rest);
@@ -240,7 +240,7 @@ fn a_directory_that_is_lost_with_its_bucket_is_accepted_after_a_claim() {
     let place = place();
     drop(place.filled(5));
     [PARTITION, "cold"].iter().for_each(|it| fs::remove_dir_all(place.path(it)).unwrap());
-    run(&place, "data", ACCEPT, 1, "run --tier-claim and restart");
+    run(&place, "data", ACCEPT, 1, "run `corelog-broker tier claim` and restart");
     run(&place, "data", "--tier-claim", 0, "Restart");
     let mut broker = place.start("data", "");
     broker.await_value("catalog_current", 1);
@@ -300,7 +300,7 @@ fn a_hand_over_fails_until_a_truncated_tail_is_accepted() {
     damage(&segment(&place, 0), 2);
     place.url = place.path("cold").display().to_string();
     // The first command truncates the tail itself.
-    for expected in ["truncated 4 or more messages", "corelog-broker --losses"] {
+    for expected in ["truncated 4 or more messages", "corelog-broker losses"] {
         run(&place, "data", "--hand-over", 1, expected);
     }
     run(&place, "data", ACCEPT, 0, "Accepted 0/0/0:2-end.");

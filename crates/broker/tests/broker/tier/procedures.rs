@@ -32,7 +32,7 @@ fn a_killed_broker_is_handed_over_to_a_drill_and_to_its_backup() {
     assert_eq!(place.start("drill", "").check(0), 10);
     run(&place, "data", "--hand-over", 0, "all 1 partitions");
 
-    run(&place, "backup", "--hand-over", 1, "--take-over");
+    run(&place, "backup", "--hand-over", 1, "tier take-over");
     run(&place, "backup", "--take-over", 0, "at offset 6, next offset 10");
     assert!(place.path(&format!("backup/streams/0/topics/0/partitions/0/{:020}.log", 10)).exists());
     let mut owner = place.start("backup", "");
@@ -117,8 +117,8 @@ fn a_new_volume_refuses_sends_until_it_is_restored() {
     place.url = url;
     let mut new = place.start("new", "--journal");
     assert_eq!(send(&mut new.client, &to(0), &["early"]).status(), NOT_ACCEPTED);
-    new.program.await_log("run --restore with the same --data");
-    new.http.await_get("/ready", 503, "--restore");
+    new.program.await_log("run `corelog-broker tier restore` with the same --data");
+    new.http.await_get("/ready", 503, "tier restore");
     drop(new);
     run(&place, "new", "--restore", 0, "next offset 4");
     assert!(!place.path("new/users").exists() && place.path("new/users.old-1").exists());

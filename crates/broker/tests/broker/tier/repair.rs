@@ -40,7 +40,7 @@ fn a_lost_directory_is_served_from_the_bucket_and_readiness_names_the_way_on() {
         let mut broker = place.start("data", flags);
         assert_eq!(broker.check(0), 8);
         assert_ne!(send(&mut broker.client, &to(0), &["refused"]).status(), 0);
-        let advice = "--losses` to continue at offset 8";
+        let advice = "corelog-broker losses` to continue at offset 8";
         broker.http.await_get("/ready", 503, advice);
         run(&place, "data", "--losses", 1, "any from 8 on");
         assert!(!place.path(PARTITION).exists());

@@ -38,7 +38,7 @@ fn a_suspect_majority_stays_unavailable_until_force_init() {
     (0..2).for_each(|node| flip(&nodes.data(node).join("cluster/log"), 3));
     nodes.start_all(0..2);
     for node in 0..2 {
-        nodes.await_unready(node, "--cluster force-init");
+        nodes.await_unready(node, "corelog-broker cluster force-init");
     }
     nodes.command(1, &["force-init"]).unwrap();
     nodes.assert_serves(0..5);
@@ -62,7 +62,7 @@ fn nodes_that_are_damaged_in_different_ranges_repair_each_other() {
     nodes.assert_serves(0..14);
     nodes.settle();
     for node in ["0", "1", "2"] {
-        nodes.run(&["--data", node, "--scrub"]).unwrap();
+        nodes.run(&["--data", node, "scrub"]).unwrap();
     }
     nodes.stop_all();
     for node in 0..3 {

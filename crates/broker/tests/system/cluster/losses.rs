@@ -1,4 +1,4 @@
-//! `--losses` in a cluster.
+//! `losses` in a cluster.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use crate::nodes::Nodes;
 use crate::nodes::segments::{LARGE, flip, segments};
 
 fn accept(nodes: &Nodes, node: usize) -> Result<String, String> {
-    nodes.run(&["--data", &node.to_string(), "--losses", "--full", "--accept", "all", "--yes"])
+    nodes.run(&["--data", &node.to_string(), "losses", "--full", "--accept", "all", "--yes"])
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn a_loss_is_accepted_once_for_all_nodes_and_only_after_all_were_tried() {
     assert!(accept(&nodes, follower).unwrap().contains("peers (damaged too)"));
     assert_eq!(nodes.consume(0), ([0].into_iter().chain(2..10).collect(), 0));
     for node in 0..3 {
-        nodes.run(&["--data", &node.to_string(), "--losses"]).unwrap();
+        nodes.run(&["--data", &node.to_string(), "losses"]).unwrap();
         nodes.http(node).await_metric("corelog_damaged_segments", |count| count == 0.0);
     }
 }

@@ -60,9 +60,9 @@ fn a_released_cluster_stays_at_level_1_until_it_is_upgraded() {
     nodes.start_all(0..2);
     for node in 0..2 {
         let status = nodes.command(0, &["add", &nodes.peer(node)]).unwrap();
-        assert!(status.contains("Level 1; run `--cluster upgrade`"), "{status}");
+        assert!(status.contains("Level 1; run `corelog-broker cluster upgrade`"), "{status}");
     }
-    nodes.await_log(0, "run `--cluster upgrade`");
+    nodes.await_log(0, "run `corelog-broker cluster upgrade`");
     let checkpoint = nodes.path("1/cluster/checkpoint");
     let level = || fs::read(&checkpoint).unwrap()[12];
     assert_eq!(level(), 1);
@@ -121,7 +121,7 @@ fn a_restarted_survivor_says_where_its_log_ends() {
 fn the_backup_of_a_member_starts_a_cluster_of_its_own() {
     let mut nodes = formed(&[]);
     nodes.send_all(0..3, 10);
-    nodes.run(&["--data", &nodes.leader().to_string(), "--backup", "3"]).unwrap();
+    nodes.run(&["--data", &nodes.leader().to_string(), "backup", "3"]).unwrap();
     (0..3).for_each(|node| nodes.kill(node));
     nodes.start(3);
     nodes.command(3, &["init"]).unwrap();

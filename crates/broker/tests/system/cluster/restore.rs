@@ -123,7 +123,7 @@ fn a_volume_that_has_missed_a_purge_is_brought_up_to_date() {
         fs::rename(&volume, &streams).unwrap();
     });
     assert!(nodes.data(2).join(PARTITION).with_extension("kept-1").join("manifest").exists());
-    assert!(!nodes.log(2).contains("--rebuild-catalog"));
+    assert!(!nodes.log(2).contains("rebuild-catalog"));
     nodes.keep_only(2);
     nodes.assert_serves(0..3);
 }

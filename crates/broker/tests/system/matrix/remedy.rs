@@ -26,13 +26,13 @@ pub(crate) enum Remedy {
 
 /// Each remedy with the phrases that name it, in order of preference.
 const PHRASES: &[(Remedy, &[&str])] = &[
-    (Remedy::RebuildCatalog, &["--rebuild-catalog"]),
-    (Remedy::Claim, &["tier-claim"]),
-    (Remedy::TakeOver, &["--take-over"]),
+    (Remedy::RebuildCatalog, &["corelog-broker rebuild-catalog"]),
+    (Remedy::Claim, &["tier claim"]),
+    (Remedy::TakeOver, &["tier take-over"]),
     (Remedy::KeepLocal, &["--keep-local"]),
-    (Remedy::AcceptLoss, &["loss with `corelog-broker --losses`"]),
-    (Remedy::Confirm, &["tier-confirm"]),
-    (Remedy::Restore, &["--restore", "restore from the bucket"]),
+    (Remedy::AcceptLoss, &["loss with `corelog-broker losses`"]),
+    (Remedy::Confirm, &["tier confirm"]),
+    (Remedy::Restore, &["tier restore", "restore from the bucket"]),
     (Remedy::RemoveUsers, &["move it away to start with only the root user"]),
     (Remedy::SetPassword, &["CORELOG_ROOT_PASSWORD"]),
     (Remedy::Repair, &["corelog-dump repair"]),
@@ -41,7 +41,7 @@ const PHRASES: &[(Remedy, &[&str])] = &[
 
 impl Remedy {
     pub(crate) fn named_in(text: &str) -> Vec<Remedy> {
-        let text = text.replace("--take-over --keep-local", "--keep-local");
+        let text = text.replace("tier take-over --keep-local", "--keep-local");
         let named = PHRASES.iter().filter(|(_, any)| any.iter().any(|it| text.contains(it)));
         named.map(|(remedy, _)| *remedy).collect()
     }

@@ -98,7 +98,7 @@ fn check_tails(
     partitions.iter().try_for_each(|&(partition, incarnation)| {
         let Some(Loss { cause, .. }) = survey.tails(partition, incarnation).pop() else { return Ok(()) };
         let why = format!(
-            "{cause}; run `corelog-broker --losses` with the same --data and --tier to review and accept the loss"
+            "{cause}; run `corelog-broker losses` with the same --data and --tier to review and accept the loss"
         );
         Err(HandOverError::Partition { partition, why })
     })

@@ -36,13 +36,13 @@ pub enum HandOverError {
     /// The directory is a cluster member's.
     #[error(
         "a cluster member cannot be handed over; start a new node, and run \
-         `corelog-broker --cluster replace NODE HOST:PORT`"
+         `corelog-broker cluster replace NODE HOST:PORT`"
     )]
     Member,
     /// The directory is a backup, a read-only restore or an unconfirmed copy, or is fenced.
     #[error(
         "this directory is not the confirmed owner of the bucket; check the bucket's name and prefix, \
-         or run `corelog-broker --take-over` first"
+         or run `corelog-broker tier take-over` first"
     )]
     NotOwner,
     /// A partition cannot be read, or differs from the bucket's.
@@ -76,7 +76,7 @@ pub enum HandOverError {
     /// Neither the bucket nor the disk has a sound copy of some messages, and their loss was not accepted.
     #[error(
         "cannot hand over offsets {} to {} of {partition}: {object} is missing or damaged, and the \
-         disk lacks them too; put the object back, or run `corelog-broker --losses --full` with the same \
+         disk lacks them too; put the object back, or run `corelog-broker losses --full` with the same \
          --data and --tier to review and accept the loss",
         offsets.start, offsets.end.saturating_sub(1)
     )]

@@ -97,7 +97,7 @@ pub(super) async fn partition(
         let path = dir.partition(id).display().to_string();
         return Err(failed(format!(
             "{path} is missing or empty; put it back, or give up what was not uploaded with \
-             `corelog-broker --losses`"
+             `corelog-broker losses`"
         )));
     }
     let bounds = client.log(id).bounds().await.map_err(|why| failed(why.to_string()))?;

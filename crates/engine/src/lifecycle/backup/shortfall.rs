@@ -41,7 +41,7 @@ impl fmt::Display for Shortfall {
         let missing = (!names.is_empty()).then(|| {
             format!(
                 "it lacks {}. Back up again once the running broker has copied them from its peers \
-                 or its bucket, or after resolving their loss with `corelog-broker --losses`",
+                 or its bucket, or after resolving their loss with `corelog-broker losses`",
                 names.join(", ")
             )
         });

@@ -28,7 +28,8 @@ pub(crate) enum Unread {
     NotConfigured,
     #[error(
         "{0} is not this directory's bucket; check --tier and that the store is mounted, or if the \
-         bucket is lost, run --tier-claim and restart the broker; a backup needs --take-over --keep-local"
+         bucket is lost, run `corelog-broker tier claim` and restart the broker; a backup needs \
+         `corelog-broker tier take-over --keep-local`"
     )]
     Foreign(String),
     #[error("the store does not respond in time; check it, or raise a short --timeout")]

@@ -14,7 +14,7 @@ impl Events {
             true => {
                 "if it was deleted in the cluster while it was not mounted, move it away and restart"
             }
-            false => "`corelog-broker --rebuild-catalog` adopts what is under streams/",
+            false => "`corelog-broker rebuild-catalog` adopts what is under streams/",
         };
         tell!(self, "directory_unlisted", "corelog::catalog", ERROR, { path = %path.display(), remedy, },
             "the catalog does not list this data, so it is neither served nor deleted");
@@ -46,7 +46,7 @@ impl Events {
     pub(crate) fn partition_unavailable(&self, path: &Path) {
         tell!(self, "partition_unavailable", "corelog::open", ERROR, { path = %path.display(), },
             "a partition's directory is missing or empty; mount or restore it and restart, or \
-             accept its loss with `corelog-broker --losses`");
+             accept its loss with `corelog-broker losses`");
     }
 
     pub(crate) fn partition_lost(&self, path: &Path) {

@@ -57,7 +57,7 @@ impl Events {
         tell!(self, "journal_lost", "corelog::damage", ERROR,
             { error = %error, partitions, accept = %accept.display(), },
             "these partitions may have lost their last batches and are read-only; restore the \
-             journal and restart, or accept the loss with `corelog-broker --losses`");
+             journal and restart, or accept the loss with `corelog-broker losses`");
     }
 
     pub(crate) fn journal_loss_accepted(&self, error: &IoError, partitions: usize) {

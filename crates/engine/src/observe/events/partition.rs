@@ -103,7 +103,7 @@ impl Events {
         };
         tell_of!(self, shard, id, "damage_read", "corelog::damage", ERROR,
             { what, segment, position, resume_offset, error = %error, },
-                "poll hit corrupt or unreadable data; `corelog-broker --losses` shows whether a copy is left");
+                "poll hit corrupt or unreadable data; `corelog-broker losses` shows whether a copy is left");
     }
 
     pub(crate) fn partition_poisoned(&self, shard: usize, id: PartitionId, fault: &Fault) {

@@ -20,7 +20,7 @@ impl Events {
                     RepairError::Source { why, .. }
                         if !matches!(why, SourceError::Unavailable(_)) =>
                     {
-                        "restore the file from a backup, or accept the loss with `corelog-broker --losses`"
+                        "restore the file from a backup, or accept the loss with `corelog-broker losses`"
                     }
                     _ => "it is retried",
                 };
@@ -38,7 +38,7 @@ impl Events {
             Notice::ObjectDamaged { segment, is_evicted: true } => {
                 tell_of!(self, shard, id, "object_lost", "corelog::damage", ERROR, { segment, },
                     "an evicted segment's object is missing or damaged; put it back, or list the messages \
-                     that no copy holds with `corelog-broker --losses`");
+                     that no copy holds with `corelog-broker losses`");
             }
             Notice::ObjectRepaired { segment } => {
                 tell_of!(self, shard, id, "object_repaired", "corelog::damage", WARN, { segment, },

@@ -49,14 +49,14 @@ impl Events {
 
     pub(crate) fn tier_discarded(&self, partitions: usize) {
         tell!(self, "tier_discarded", "corelog::tier", WARN, { partitions, },
-            "deleting what only the bucket's catalog lists, as --tier-discard requests");
+            "deleting what only the bucket's catalog lists, as `corelog-broker tier discard` requests");
     }
 
     pub(crate) fn tier_unconfirmed(&self, marker: &Path) {
         tell!(self, "tier_unconfirmed", "corelog::tier", WARN, { marker = %marker.display(), },
             "this data directory was copied or moved; it takes the bucket over but deletes nothing \
-             that it inherited; if it replaces the original, run --tier-confirm; otherwise \
-             stop both and run --take-over on the original");
+             that it inherited; if it replaces the original, run `corelog-broker tier confirm`; \
+             otherwise stop both and run `corelog-broker tier take-over` on the original");
     }
 
     pub(crate) fn tier_confirmed(&self, location: &str) {

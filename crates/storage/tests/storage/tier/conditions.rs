@@ -123,7 +123,7 @@ impl World {
             Condition::JournalLost => {
                 let journal = Journal::new(shared.clone(), |_| {});
                 let why =
-                    IoError::new(IoOp::Read, "journal", std::io::Error::other("see --losses"));
+                    IoError::new(IoOp::Read, "journal", std::io::Error::other("see the losses"));
                 journal.restore(place().incarnation, Replay::default().in_doubt(why.into()));
                 node.log = Log::open_journaled(shared, journal, place(), config).await.unwrap().0;
             }
@@ -265,7 +265,14 @@ fn an_older_directory_assigns_no_offset_that_the_bucket_holds() {
             world.sleep(1).await;
             world.claim(&node).await.unwrap();
             world.sleep(1).await;
-            assert!(first.get().unwrap().unwrap_err().to_string().contains("--take-over"));
+            assert!(
+                first
+                    .get()
+                    .unwrap()
+                    .unwrap_err()
+                    .to_string()
+                    .contains("corelog-broker tier take-over")
+            );
             world.take_down(Duration::ZERO);
             world.sleep(60).await;
             assert_eq!(node.log.condition(), Condition::BehindBucket, "an outage proves nothing");

@@ -201,7 +201,9 @@ fn lost_or_damaged_records_of_either_side_are_replaced() {
                 block_on(place.store.put(key, "junk".into())).unwrap();
             }
             if file.ends_with("redb") {
-                assert!(refused(&place, "old").to_string().contains("--rebuild-catalog"));
+                assert!(
+                    refused(&place, "old").to_string().contains("corelog-broker rebuild-catalog")
+                );
                 // Without the local copy of the bucket's catalog, a rebuild loses the names.
                 fs::remove_file(place.path("old/catalog.tier")).unwrap();
                 rebuild_catalog(place.path("old"), TopicConfig::default()).unwrap();

@@ -100,7 +100,10 @@ fn a_loss_stops_a_backup_and_a_hand_over_until_it_is_accepted() {
     [0..4, 8..12, 12..16, 16..17, 20..21].into_iter().for_each(|gap| accept(&place, gap));
     let moved = hand_over(place.builder("old"), &tier(&place), TIMEOUT, |_| {});
     for error in [moved.unwrap_err().to_string(), back_up(&place, "refused").unwrap_err()] {
-        assert!(error.contains("offsets 5 to 5") && error.contains("--losses"), "{error}");
+        assert!(
+            error.contains("offsets 5 to 5") && error.contains("corelog-broker losses"),
+            "{error}"
+        );
     }
     accept(&place, 5..6);
     back_up(&place, "whole").unwrap();

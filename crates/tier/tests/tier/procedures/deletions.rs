@@ -29,7 +29,7 @@ fn set_expiry(client: &Client, expiry: &str) {
 
 fn assert_trim_is_refused(client: &Client) {
     let error = client.trim_to(P, 4).wait().unwrap_err().to_string();
-    assert!(error.contains("--take-over"), "{error}");
+    assert!(error.contains("corelog-broker tier take-over"), "{error}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::rig::{Condition, Rig};
 
 /// Begins the report of damage that stays although another node has a sound copy.
 pub const UNREPAIRED: &str = "damage was not repaired";
-/// Such a node serves, but keeps deleted objects. Its warning names `--tier-confirm`.
+/// Such a node serves, but keeps deleted objects. Its warning names `tier confirm`.
 const UNCONFIRMED: &str = "the node may be a copy";
 
 /// How long a node runs before its advice is followed.
@@ -30,14 +30,14 @@ enum Remedy {
 const PHRASES: &[(&str, Remedy)] = &[
     (UNCONFIRMED, Remedy::Run("--tier-confirm")),
     ("replace it in the cluster", Remedy::Replace),
-    ("--cluster replace", Remedy::Replace),
+    ("cluster replace", Remedy::Replace),
     ("replace the node", Remedy::Replace),
     ("in no cluster", Remedy::Replace),
-    ("--rebuild-catalog", Remedy::Run("--rebuild-catalog")),
-    ("--tier-claim", Remedy::Run("--tier-claim")),
-    ("--take-over", Remedy::Run("--take-over")),
-    ("--losses", Remedy::AcceptLoss),
-    ("--tier-confirm", Remedy::Run("--tier-confirm")),
+    ("corelog-broker rebuild-catalog", Remedy::Run("--rebuild-catalog")),
+    ("tier claim", Remedy::Run("--tier-claim")),
+    ("tier take-over", Remedy::Run("--take-over")),
+    ("corelog-broker losses", Remedy::AcceptLoss),
+    ("tier confirm", Remedy::Run("--tier-confirm")),
 ];
 
 /// Returns when `node` is ready and passes a scrub.

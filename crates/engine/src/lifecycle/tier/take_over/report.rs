@@ -116,7 +116,7 @@ pub struct Divergence {
 #[non_exhaustive]
 pub enum TakeOverError {
     /// The path holds neither a catalog nor partitions.
-    #[error("{} is not a data directory; check the path, or run `corelog-broker --restore` with a new directory", path.display())]
+    #[error("{} is not a data directory; check the path, or run `corelog-broker tier restore` with a new directory", path.display())]
     NoData {
         /// The path.
         path: PathBuf,
@@ -124,27 +124,27 @@ pub enum TakeOverError {
     /// The bucket has neither a catalog nor segments.
     #[error(
         "the bucket is empty; check its name, prefix and mount. To use it anyway, without the messages \
-         that were evicted, run `corelog-broker --take-over --keep-local`"
+         that were evicted, run `corelog-broker tier take-over --keep-local`"
     )]
     EmptyBucket,
     /// The bucket has nothing in common with the directory.
     #[error(
         "the bucket belongs to an unrelated data directory; check its name and prefix, or run \
-         `corelog-broker --restore` with a new directory"
+         `corelog-broker tier restore` with a new directory"
     )]
     Unrelated,
     /// The sides have different messages at the same offsets. Both are kept.
     #[error(
         "the directory and the bucket have diverged, and both are kept:\n{}\
-         To continue with the bucket's messages, run `corelog-broker --restore` with a new directory. \
-         To continue with this directory's, run `corelog-broker --take-over --keep-local`",
+         To continue with the bucket's messages, run `corelog-broker tier restore` with a new directory. \
+         To continue with this directory's, run `corelog-broker tier take-over --keep-local`",
         lines(.0)
     )]
     Diverged(Vec<Divergence>),
     /// The directory is a cluster member's, which takes messages and topics only from its cluster.
     #[error(
         "the bucket is ahead of this cluster member; start the node on an empty directory with a new \
-         tier prefix, and run `corelog-broker --cluster replace NODE HOST:PORT`"
+         tier prefix, and run `corelog-broker cluster replace NODE HOST:PORT`"
     )]
     OutdatedMember,
     /// The directory is an incomplete backup or restore, or this is a shard's thread.

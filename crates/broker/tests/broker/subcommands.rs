@@ -1,0 +1,145 @@
+//! The subcommands, the released flags that they replace, their help, and options without effect.
+
+use std::ffi::OsString;
+
+use corelog_broker::config::{self, ConfigError, Settings};
+
+use crate::launch::{broker, directory, program};
+
+fn read(line: &str) -> Result<Settings, ConfigError> {
+    let args = ["corelog-broker"].into_iter().chain(line.split_whitespace()).map(OsString::from);
+    config::read(args, |name| (name == "CORELOG_DATA").then(|| "from-env".into()))
+}
+
+fn help(args: &str) -> String {
+    program().flags(args).env("COLUMNS", "80").run().success().stdout
+}
+
+/// The paths of all commands below `path`, as the help lists them.
+fn commands(path: &str) -> Vec<String> {
+    let text = help(&format!("{path} -h"));
+    let listed = text.lines().skip_while(|line| *line != "Commands:").skip(1);
+    let names = listed.take_while(|line| !line.is_empty()).filter(|line| !line.starts_with("   "));
+    let names = names.map(|line| line.split_whitespace().next().unwrap());
+    let below =
+        names.filter(|name| *name != "help").flat_map(|name| commands(&format!("{path} {name}")));
+    [path.to_owned()].into_iter().chain(below).collect()
+}
+
+#[test]
+fn every_released_flag_means_the_same_as_its_subcommand() {
+    let mut seen = vec![format!("{:?}", read("").unwrap())];
+    for (released, subcommand) in [
+        ("--backup to", "backup to"),
+        ("--data backup --backup=-x", "backup --data backup -- -x"),
+        ("--self-contained --backup to --tier ./t", "--tier ./t backup to --self-contained"),
+        ("--scrub", "scrub"),
+        ("--losses", "losses"),
+        ("--full --timeout 5s --losses", "losses --timeout 5s --full"),
+        ("--losses --accept A,b c --accept d --yes", "losses --yes --accept a b,c,d"),
+        ("--rebuild-catalog", "rebuild-catalog persisted"),
+        ("--rebuild-catalog Replicated", "rebuild-catalog replicated"),
+        ("--cluster status", "cluster status"),
+        ("--cluster init", "cluster init"),
+        ("--cluster force-init", "cluster force-init"),
+        ("--cluster upgrade", "cluster upgrade"),
+        ("--cluster add n:1 --cluster-advertise m:1", "cluster --cluster-advertise m:1 add n:1"),
+        ("--cluster remove 7", "cluster remove 7"),
+        ("--cluster replace 7 n:1", "cluster replace 7 n:1"),
+        ("--restore", "tier restore"),
+        ("--restore --read-only --journal", "--journal tier restore --read-only"),
+        ("--take-over", "tier take-over"),
+        ("--keep-local --take-over", "tier take-over --keep-local"),
+        ("--hand-over --shards 3", "--shards 2 tier hand-over --shards 3"),
+        ("--tier-confirm", "tier confirm"),
+        ("--tier-claim", "tier claim"),
+        ("--tier-discard", "tier discard"),
+        ("--yes --tier-discard", "tier discard --yes"),
+        ("--print-config --listen 127.0.0.1:1", "print-config --listen 127.0.0.1:1"),
+    ] {
+        let [old, new] =
+            [released, subcommand].map(|line| format!("{:?}", read(line).expect(line)));
+        assert_eq!(old, new, "{released}");
+        assert!(!seen.contains(&new), "{subcommand} means the same as an earlier row");
+        seen.push(new);
+    }
+}
+
+#[test]
+fn a_flag_without_effect_is_refused_by_a_subcommand_and_only_reported_in_a_released_form() {
+    for (released, subcommand, flags, why) in [
+        ("--scrub", "scrub", "--scrub-bytes-per-second 1GiB", "use --scrub-bytes-per-second"),
+        ("--backup to", "backup to", "--tier ./t", "add --self-contained"),
+        ("--losses", "losses", "--log-level debug --listen 127.0.0.1:1", "--listen, --log-level"),
+        ("--cluster status", "cluster status", "--data d", "use --data"),
+    ] {
+        let settings = read(&format!("{released} {flags}")).unwrap();
+        assert!(matches!(settings.warnings(), [only] if only.contains(why)), "{settings:?}");
+        for line in [format!("{subcommand} {flags}"), format!("{flags} {subcommand}")] {
+            assert!(read(&line).unwrap_err().to_string().contains(why), "{line}");
+        }
+    }
+    for (line, why) in [
+        ("--full losses", "--full cannot precede a command"),
+        ("--scrub backup to", "--scrub cannot precede a command"),
+        ("--full", "belongs to `corelog-broker losses`"),
+        ("--losses --yes", "--accept"),
+        ("scrub --full", "unexpected argument"),
+        ("man tier nothing", "no command \"nothing\""),
+    ] {
+        let error = read(line).unwrap_err().to_string();
+        assert!(error.contains(why), "{line}: {error}");
+    }
+    let printed = program().flags("--data d --backup to --print-config").run().success();
+    assert!(printed.stdout.starts_with("# Effective") && printed.log.contains("is not run"));
+}
+
+#[test]
+fn an_option_of_a_feature_that_is_off_gets_a_warning() {
+    for (flags, feature) in [
+        ("--tier-local-bytes 1GiB", "--tier ./t"),
+        ("--cluster-checkpoint 9s", "--cluster-listen 127.0.0.1:1"),
+        ("--journal false --journal-bytes 1MiB", "--journal auto"),
+    ] {
+        assert_eq!(read(flags).unwrap().warnings().len(), 1, "{flags}");
+        assert!(read(&format!("{flags} {feature}")).unwrap().warnings().is_empty(), "{flags}");
+    }
+    let dir = directory();
+    let saved = dir.path().join("saved.toml");
+    std::fs::write(&saved, read("").unwrap().printed()).unwrap();
+    let server = broker(dir.path().join("data")).arg("--config").arg(saved);
+    let log = server.env("CORELOG_TIER_LOCAL_AGE", "1h").start().terminate();
+    assert_eq!(log.matches("option_ignored").count(), 1, "{log}");
+    assert!(log.contains("CORELOG_TIER_LOCAL_AGE has no effect without --tier"), "{log}");
+}
+
+#[test]
+fn each_short_help_fits_two_screens_and_has_examples_that_can_be_pasted() {
+    let paths = commands("");
+    assert!(paths.len() > 20, "{paths:?}");
+    for path in paths {
+        let text = help(&format!("{path} -h"));
+        assert!(text.lines().count() <= 48 && text.lines().all(|line| line.len() <= 80), "{text}");
+        let examples = text.split_once("Examples:\n").unwrap().1.replace("\\\n", "");
+        for example in examples.lines() {
+            // A wrapped example would continue on a line without the program's name.
+            let (_, args) = example.split_once("corelog-broker ").expect(example);
+            match read(args.split(['|', ')']).next().unwrap()) {
+                Ok(settings) => assert!(settings.warnings().is_empty(), "{example}"),
+                Err(ConfigError::Document(_) | ConfigError::File { .. }) => {}
+                Err(error) => panic!("{example}: {error}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn completions_and_manual_pages_have_the_commands_but_not_the_released_flags() {
+    for args in ["--help", "completions bash", "completions zsh", "completions fish", "man"] {
+        let text = help(args).replace("\\-", "-");
+        assert!(text.contains("rebuild-catalog") && text.contains("engine-poll-bytes"), "{args}");
+        assert!(!text.contains("--rebuild-catalog") && !text.contains("--tier-confirm"), "{args}");
+    }
+    let page = help("man tier restore").replace("\\-", "-");
+    assert!(page.contains("--read-only") && !page.contains("--listen"), "{page}");
+}
