@@ -14,9 +14,6 @@ use crate::names::written;
 use crate::schema::assert_fits;
 use crate::support::{Ran, Scratch, Segment, binary, dump, real_log, real_partition};
 
-#[path = "ls.rs"]
-mod ls;
-
 fn diff(a: &Path, b: &Path) -> Ran {
     dump([Path::new("diff"), Path::new("--json"), a, b])
 }

@@ -20,6 +20,7 @@ mod inputs;
 mod journal;
 mod journal_engine;
 mod live;
+mod ls;
 mod mark;
 mod missing;
 mod motion;
