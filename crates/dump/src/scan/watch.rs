@@ -18,15 +18,7 @@ use crate::scan::records::data_dir;
 use crate::scan::tiered::local_manifest;
 use crate::scan::topics::partition_key;
 use crate::session::Session;
-use crate::source::discover::{self, Found, Partition};
-
-/// Drops the errors about directories below `paths` that were deleted during the search. If the catalog
-/// still requires one, the search reports it as missing.
-pub(crate) fn without_vanished(mut found: Found, paths: &[PathBuf]) -> Found {
-    let is_named = |failure: &Failure| paths.iter().any(|it| Some(it.as_path()) == failure.path());
-    found.failures.retain(|it| !it.is_not_found() || is_named(it));
-    found
-}
+use crate::source::discover::{self, Partition};
 
 /// A partition just before it is read.
 pub(crate) struct Snapshot {
@@ -108,6 +100,12 @@ impl<'a> Watch<'a> {
             session.damage();
         }
         result.map(Outcome::Read)
+    }
+
+    /// True if the log that `partition` held when the command began has since been purged or deleted.
+    pub(crate) fn has_ended(&mut self, partition: &Partition) -> bool {
+        self.first_seen(partition).is_some()
+            && (self.has_changed(partition) || self.is_being_deleted(partition))
     }
 
     /// Why two partitions with the same ids hold different logs, if their catalogs record that they do.

@@ -362,9 +362,8 @@ impl Found {
                 Some(level) => self.numbered(&child.join(level)),
                 None => Ok(()),
             };
-            if let Err(failure) = looked {
-                self.failures.push(failure);
-            }
+            // A running engine may have deleted it. If the catalog still requires it, it is reported as missing.
+            self.failures.extend(looked.err().filter(|failure| !failure.is_not_found()));
         }
         Ok(())
     }

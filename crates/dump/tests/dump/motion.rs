@@ -3,13 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConfig};
 use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
-use crate::support::{Scratch, dump};
+use crate::diff::sparse_log;
+use crate::support::{Scratch, binary, dump};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Six segments, then the oldest goes.
@@ -116,4 +118,28 @@ fn newest(dir: &str) -> u64 {
         name.to_str()?.strip_suffix(".log")?.parse().ok()
     };
     names.filter_map(offset).max().unwrap_or(0)
+}
+
+#[test]
+fn partitions_that_are_deleted_during_verification_are_not_damage() {
+    let scratch = Scratch::new();
+    let partitions = scratch.path().join("partitions");
+    // Their reports exceed the output buffer, so the command blocks between two partitions.
+    (0..12).for_each(|id| sparse_log(&partitions.join(id.to_string())));
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
+    let child = binary()
+        .args(["verify", "--jobs", "1"])
+        .arg(scratch.path())
+        .stdout(writer)
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    until("the first report", || rustix::io::ioctl_fionread(&reader).unwrap(), |len| *len > 0);
+    std::fs::rename(&partitions, scratch.path().join("trash")).unwrap();
+    std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
+    let output = child.wait_with_output().unwrap();
+    let text = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains("partitions/11: not verified; it was purged or deleted"), "{text}");
 }

@@ -26,16 +26,13 @@ use crate::scan::headers::each_header;
 use crate::scan::journal::backlog::Backlog;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{Outcome, Snapshot, Watch, without_vanished};
+use crate::scan::watch::{Outcome, Snapshot, Watch};
 use crate::session::Session;
 use crate::source::discover::{Accept, Partition};
 
 /// Runs the comparison. A difference makes the exit code 1.
 pub(crate) fn run(session: &mut Session, args: &DiffArgs) -> Result<(), Failure> {
-    let find = |path| {
-        let paths = std::slice::from_ref(path);
-        without_vanished(TopicArgs::default().discover(paths, Accept::Streams), paths)
-    };
+    let find = |path| TopicArgs::default().discover(std::slice::from_ref(path), Accept::Streams);
     let (a, b) = (announced(session, find(&args.a))?, announced(session, find(&args.b))?);
     if session.has_failed() && (a.is_empty() || b.is_empty()) {
         return Ok(());

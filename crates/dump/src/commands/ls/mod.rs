@@ -25,7 +25,7 @@ use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::set::Journals;
 use crate::scan::select::Selection;
 use crate::scan::visit::Order;
-use crate::scan::watch::{Outcome, Snapshot, Watch, without_vanished};
+use crate::scan::watch::{Outcome, Snapshot, Watch};
 use crate::session::Session;
 use crate::source::Source;
 use crate::source::discover::{Accept, Partition, Segment};
@@ -59,7 +59,7 @@ struct Listing {
 
 /// Lists the selected partitions.
 pub(crate) fn run(session: &mut Session, args: &LsArgs, wide: bool) -> Result<(), Failure> {
-    let found = without_vanished(args.topics.discover(&args.paths, Accept::Streams), &args.paths);
+    let found = args.topics.discover(&args.paths, Accept::Streams);
     let homes = found.homes.clone();
     let partitions = announced(session, found)?;
     let mut watch = Watch::new(&partitions);

@@ -30,6 +30,7 @@ use crate::scan::journal::backlog::Backlog;
 use crate::scan::journal::set::Journals;
 use crate::scan::records;
 use crate::scan::walk::{Level, Verdict};
+use crate::scan::watch::Watch;
 use crate::session::Session;
 use crate::source::Access;
 use crate::source::discover::{Partition, Segment};
@@ -88,8 +89,8 @@ pub(crate) fn run(
     if how.json {
         write!(session.out, "{{\"schema\":1,\"files\":[")?;
     }
-    let access = session.access;
-    each_partition(session, access, partitions, how, &mut |session, reports, about| {
+    let watch = &mut Watch::new(partitions);
+    each_partition(session, watch, partitions, how, &mut |session, reports, about| {
         summary.add(&reports, &about);
         homes.extend(about.data_dir());
         if about.is_damaged() {
@@ -184,9 +185,9 @@ pub(crate) fn partition_reports(
 ) -> Result<(Vec<Report>, PartitionReport), Failure> {
     let how = How { json: false, level: Level::Full, jobs: 1, backlogs: false };
     let mut found = None;
-    let access = session.access;
     let one = std::slice::from_ref(partition);
-    each_partition(session, access, one, how, &mut |_, reports, about| {
+    // A repair needs every finding, so nothing is watched.
+    each_partition(session, &mut Watch::new([]), one, how, &mut |_, reports, about| {
         found = Some((reports, about));
         Ok(())
     })?;
@@ -200,11 +201,12 @@ type Each<'a> =
 /// Calls `each` with the reports on each partition, in order.
 fn each_partition(
     session: &mut Session,
-    access: Access,
+    watch: &mut Watch<'_>,
     partitions: &[Partition],
     how: How,
     each: Each<'_>,
 ) -> Result<(), Failure> {
+    let access = session.access;
     let works: Vec<Work<'_>> =
         partitions.iter().map(|partition| Work { partition, durable: OnceLock::new() }).collect();
     let items: Vec<Item<'_>> = works
@@ -222,82 +224,77 @@ fn each_partition(
         |done| {
             match done {
                 Done::Beside(work, mut about) => {
-                    finish(session, open.take(), each)?;
+                    finish(session, watch, open.take(), each)?;
                     if how.backlogs {
                         about.add_backlog(&Backlog::of(session, work.partition)?);
                     }
-                    open = Some(begin(session, work, *about)?);
+                    let (reports, failures, hints) = Default::default();
+                    open = Some(Gathered { work, about: *about, reports, failures, hints });
                 }
                 Done::Segment(segment, result) => {
-                    let reports = open.as_mut().map(|gathered| &mut gathered.reports);
-                    segment_done(session, segment, result, reports)?;
+                    open.as_mut().expect("its partition comes first").add(segment, result);
                 }
             }
             Ok(())
         },
     )?;
-    finish(session, open.take(), each)
+    finish(session, watch, open.take(), each)
 }
 
-/// A partition whose files' reports come in.
+/// The results for one partition. Nothing is reported until all of them are in.
 struct Gathered<'w> {
     work: &'w Work<'w>,
     about: PartitionReport,
     reports: Vec<Report>,
+    failures: Vec<(&'w Segment, Failure)>,
+    hints: Vec<String>,
 }
 
-/// Says what is wrong with a partition's manifest, and opens its list of reports.
-fn begin<'w>(
-    session: &mut Session,
-    work: &'w Work<'w>,
-    about: PartitionReport,
-) -> Result<Gathered<'w>, Failure> {
-    let path = work.partition.dir.join("manifest");
-    match work.manifested() {
-        Ok((_, None)) => {}
-        Ok((_, Some(doubt))) => tell_doubt(session, &path, doubt)?,
-        Err(failure) => session.fail(failure.again())?,
-    }
-    Ok(Gathered { work, about, reports: Vec::new() })
-}
-
-fn segment_done(
-    session: &mut Session,
-    segment: &Segment,
-    result: Result<Box<Report>, Failure>,
-    reports: Option<&mut Vec<Report>>,
-) -> Result<(), Failure> {
-    match result {
-        Ok(report) => {
-            if report.unreadable_bytes > 0 {
-                let (path, bytes) = (&segment.path, report.unreadable_bytes);
-                let why = format!("{bytes} bytes could not be read");
-                session.fail(Failure::not_ours(path, why))?;
-            }
-            let first = report.faults.kept().first();
-            if let Some(hint) = first.and_then(|it| export::hint(segment, it.position, it.field)) {
-                session.say(hint)?;
-            }
-            if let Some(reports) = reports {
-                reports.push(*report);
-            }
-            Ok(())
+impl<'w> Gathered<'w> {
+    fn add(&mut self, segment: &'w Segment, result: Result<Box<Report>, Failure>) {
+        let report = match result {
+            Ok(report) => report,
+            Err(failure) => return self.failures.push((segment, failure)),
+        };
+        if report.unreadable_bytes > 0 {
+            let why = format!("{} bytes could not be read", report.unreadable_bytes);
+            self.failures.push((segment, Failure::not_ours(&segment.path, why)));
         }
-        Err(failure) => session.fail_of(segment, failure),
+        let first = report.faults.kept().first();
+        self.hints.extend(first.and_then(|it| export::hint(segment, it.position, it.field)));
+        self.reports.push(*report);
     }
 }
 
-/// All files of a partition are there: what they say together.
+/// Checks a partition's segments against each other, and reports the results.
 fn finish(
     session: &mut Session,
+    watch: &mut Watch<'_>,
     gathered: Option<Gathered<'_>>,
     each: Each<'_>,
 ) -> Result<(), Failure> {
-    let Some(Gathered { work, mut about, mut reports }) = gathered else { return Ok(()) };
+    let Some(Gathered { work, mut about, mut reports, failures, hints }) = gathered else {
+        return Ok(());
+    };
+    let dir = &work.partition.dir;
     if work.partition.whole {
-        chain::hold_together(&mut reports, &work.partition.dir, work.durable());
+        chain::hold_together(&mut reports, dir, work.durable());
         about.conclude(&reports, work.durable());
     }
+    let is_sound = matches!(work.manifested(), Ok((_, None)))
+        && failures.is_empty()
+        && !about.is_damaged()
+        && reports.iter().all(|report| report.verdict == Verdict::Clean);
+    if !is_sound && watch.has_ended(work.partition) {
+        return session.say(format_args!("{}: not verified; it was purged or deleted", Shown(dir)));
+    }
+    match work.manifested() {
+        Ok((_, None)) => {}
+        Ok((_, Some(doubt))) => tell_doubt(session, &dir.join("manifest"), doubt)?,
+        Err(failure) => session.fail(failure.again())?,
+    }
+    failures.into_iter().try_for_each(|(segment, failure)| session.fail_of(segment, failure))?;
+    hints.into_iter().try_for_each(|hint| session.say(hint))?;
     each(session, reports, about)
 }
 
