@@ -12,7 +12,12 @@ struct Dependency {
     needs: &'static str,
 }
 
-const DEPENDENCIES: [Dependency; 3] = [
+const DEPENDENCIES: [Dependency; 4] = [
+    Dependency {
+        prefixes: &["metrics_"],
+        is_on: |config| config.metrics.is_some(),
+        needs: "--metrics",
+    },
     Dependency {
         prefixes: &["tier_"],
         is_on: |config| config.tier.location.is_some(),

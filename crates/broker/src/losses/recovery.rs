@@ -4,8 +4,7 @@ use corelog::stats::{OpenDamage, OpenReport, OpenSummary};
 
 /// One line for each partition whose recovery did more than keep sound batches.
 pub(super) fn describe(opened: &OpenSummary) -> Vec<String> {
-    let mut lines =
-        vec!["No broker is running, so this command runs recovery.".to_owned()];
+    let mut lines = vec!["No broker is running, so this command runs recovery.".to_owned()];
     for (id, report) in &opened.not_clean {
         let findings = report.as_ref().map(findings).unwrap_or_default();
         if !findings.is_empty() {

@@ -97,6 +97,7 @@ fn a_flag_without_effect_is_refused_by_a_subcommand_and_only_reported_in_a_relea
 #[test]
 fn an_option_of_a_feature_that_is_off_gets_a_warning() {
     for (flags, feature) in [
+        ("--metrics-topics 5", "--metrics 127.0.0.1:1"),
         ("--tier-local-bytes 1GiB", "--tier ./t"),
         ("--cluster-checkpoint 9s", "--cluster-listen 127.0.0.1:1"),
         ("--journal false --journal-bytes 1MiB", "--journal auto"),
