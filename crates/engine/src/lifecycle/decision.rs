@@ -14,8 +14,6 @@ use crate::data_dir::{create_dirs, durable, read_small};
 const BYTES_MAX: usize = 1 << 20;
 /// Recovery removes a file of this name from a partition's directory.
 const TEMPORARY: &str = "decision.record.tmp";
-/// The evidence with which a replica gives up a directory whose messages it will copy from other replicas.
-pub(crate) const REFILL: &str = "refill from other replicas";
 
 pub(crate) struct Marker {
     dir: PathBuf,
@@ -45,11 +43,6 @@ impl Marker {
     pub(crate) fn evidence(&self) -> Option<String> {
         let text = String::from_utf8(read_small(&self.path, BYTES_MAX).ok()?).ok()?;
         (!text.is_empty()).then(|| text.trim_end().to_owned())
-    }
-
-    /// True if the marker names [`REFILL`].
-    pub(crate) fn is_refill(&self) -> bool {
-        self.evidence().is_some_and(|evidence| evidence == REFILL)
     }
 
     /// True if the operator has decided about the finding with this line of `evidence`.

@@ -177,9 +177,6 @@ impl Opener {
     /// True if `marker` names the loss as it is now. This run may have another store than the one that
     /// the operator checked, or none.
     fn is_accepted(&self, marker: &Marker, incarnation: u64) -> bool {
-        if marker.is_refill() {
-            return true;
-        }
         let is_silent = self.known().store_timed_out.is_some_and(|at| at.elapsed() < STORE_TIMEOUT);
         if is_silent || marker.evidence().is_none() {
             return marker.is_unconditional();
@@ -231,7 +228,8 @@ impl Opener {
             let marker = Marker::of_loss(&dir);
             let is_unknown = model.creations_unknown() && !model.is_unmade(entry.incarnation);
             if report.created && (was_created || is_unknown) {
-                match self.rules.state_machine && marker.is_refill() {
+                // A replica that will refill a directory leaves a marker without evidence.
+                match self.rules.state_machine && marker.is_unconditional() {
                     true => self.events.partition_refilling(&dir),
                     false => self.events.partition_lost(&dir),
                 }

@@ -5,15 +5,15 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use corelog_format::ACCEPT_LOSS;
 use corelog_shard::PartitionId;
 
-use super::decision::{Marker, REFILL};
 use super::error::OpenError;
 use super::tier::keeper::saved;
 use super::trash::keep_beside;
 use crate::catalog::{CatalogError, CatalogKeeper, Model, Remains};
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::{Contents, DataDir};
+use crate::data_dir::{Contents, DataDir, create_dirs};
 use crate::groups::GroupLimits;
 use crate::observe::Events;
 
@@ -113,7 +113,7 @@ impl OfflineReplica {
             let kept = keep_beside(&self.dir.partition(id)).map_err(OpenError::Directory)?;
             Events::new(self.dir.root(), Duration::MAX).directory_set_aside(id, &kept);
         }
-        Marker::of_loss(&self.dir.partition(id)).record(REFILL).map_err(OpenError::Directory)
+        create_dirs(&self.dir.partition(id).join(ACCEPT_LOSS)).map_err(OpenError::Directory)
     }
 }
 

@@ -17,7 +17,7 @@ use crate::appender::Appender;
 use crate::batch::Answer;
 use crate::condition::Operation;
 use crate::consumers::StoresOffsets;
-use crate::error::PollError;
+use crate::error::{PollError, SEGMENT_ENDED};
 use crate::notice::Notice;
 use crate::policy::OnGap;
 use crate::read::{self, Extent, From, LogEnd, PollQuery, Polled, Reader, Served};
@@ -167,6 +167,15 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         (first.wrapping_add(published.min(first)), self.files.replaced.get())
     }
 
+    /// True if a replica's segment ends early, and neither a refill nor an accepted loss explains that.
+    fn is_new_hole(self: &Rc<Self>, error: &PollError, wanted: Option<u64>) -> bool {
+        let PollError::Corrupt { segment, why, .. } = error else { return false };
+        why.kind == SEGMENT_ENDED
+            && self.shared.has_replicas()
+            && !self.repairer().is_refilling(*segment)
+            && !wanted.is_some_and(|offset| self.files.gaps.covers(&(offset..offset + 1)))
+    }
+
     /// Serves a failed poll from another copy, or returns where to repeat it. `files` are from when it
     /// began.
     async fn after_error(
@@ -183,6 +192,9 @@ impl<P: Platform, A: Answer> Inner<P, A> {
                 .map(|(first, _)| first > start || self.file_versions() != files)
         };
         let (wanted, repairer) = (query.from.offset(start, end), self.repairer());
+        if reader != Reader::Replicator && self.is_new_hole(&error, wanted) && !has_changed()? {
+            self.view.tally.add(|c| &c.corrupt_reads, 1);
+        }
         if !has_changed()?
             && let Some(polled) = repairer.rescue((query, reader), (wanted, end), &error).await?
         {

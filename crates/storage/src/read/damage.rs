@@ -45,6 +45,7 @@ pub(super) fn error<P: Platform>(
         }
         ReadFault::Damage(Damage { at: position, why, .. }) => {
             let error = PollError::Corrupt { segment, position, resume_offset, why };
+            // The partition counts the holes of a replica, because it knows which ones are expected.
             if !(error.is_hole() && view.shared.has_replicas()) {
                 view.tally.add(|c| &c.corrupt_reads, 1);
             }

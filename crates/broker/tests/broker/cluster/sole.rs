@@ -2,10 +2,12 @@
 
 use std::fs;
 
+use corelog_testkit::wait::until;
+
 use crate::client::named;
-use crate::messages::ME;
+use crate::messages::{ME, block};
 use crate::nodes::Nodes;
-use crate::nodes::segments::LARGE;
+use crate::nodes::segments::{LARGE, segments};
 use crate::running::Running;
 
 #[test]
@@ -105,6 +107,21 @@ fn a_sole_member_gives_up_a_directory_and_reuses_no_offset() {
     nodes.send_all(3..4, 10);
     assert!(nodes.run(&accept).unwrap().contains("Accepted 0/0/0:0-2."));
     assert_eq!(nodes.consume(0), (vec![3], 0));
+}
+
+#[test]
+fn a_poll_of_an_emptied_segment_counts_as_a_corrupt_read() {
+    let mut nodes = Nodes::new();
+    nodes.form(1);
+    nodes.create(1, &block(&[("segment_size", "1MiB")]));
+    nodes.send_all(0..10, LARGE);
+    nodes.stop(0);
+    nodes.start(0);
+    assert_eq!(nodes.consume(9), (vec![9], 0));
+    fs::write(&segments(&nodes.data(0))[0], "").unwrap();
+    assert_eq!(nodes.consume(0), (vec![], 4011));
+    let counted = || nodes.http(0).metric("corelog_corrupt_reads_total");
+    until("a corrupt read", counted, |count| *count > 0.0);
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl<P: Platform> Repairer<P> {
     }
 
     /// True if a hole in `segment` is no news: a replica has yet to try its peers, and repair reports a failure.
-    fn is_refilling(&self, segment: u64) -> bool {
+    pub(crate) fn is_refilling(&self, segment: u64) -> bool {
         let state = self.state.borrow();
         // After a restart, the records are checked before the peers are known.
         let is_expected = self.has_peers() || state.recorded.contains(&segment);
