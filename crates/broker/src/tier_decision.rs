@@ -21,6 +21,11 @@ pub enum TierDecision {
     Discard,
 }
 
+/// True if a broker has used this data directory with a bucket.
+pub(crate) fn records_bucket(data: &Path) -> bool {
+    [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists())
+}
+
 impl TierDecision {
     /// The name of the marker.
     fn name(self) -> &'static str {
@@ -61,9 +66,7 @@ impl TierDecision {
             )));
         }
         let store = || {
-            let is_tiered =
-                [OWNER_FILE, SAVED_CATALOG_FILE].iter().any(|name| data.join(name).exists());
-            if !is_tiered && config.tier.location.is_none() {
+            if !records_bucket(data) && config.tier.location.is_none() {
                 return Err(io::Error::other(
                     "it has no record of a bucket; check --data, or add --tier",
                 ));

@@ -27,7 +27,7 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 use super::{BackupReport, Cause, Request, failed};
 use crate::losses::service as losses;
 
-pub(super) const NAME: &str = "control.sock";
+pub(crate) const NAME: &str = "control.sock";
 pub(super) const SCRUB: &[u8] = b"scrub\0";
 const LOSSES: &[u8] = b"losses\0";
 const BACKUP: &[u8] = b"backup\0";

@@ -20,9 +20,10 @@ pub(super) struct Flags {
     command: &'static Subcommand,
     /// The arguments of the program, and then those of each word of the command.
     levels: Vec<ArgMatches>,
+    /// No subcommand was named, so the command line must work as it did in earlier releases.
+    is_released_form: bool,
     prints_config: bool,
-    /// Flags of a released form that have no effect.
-    warnings: Vec<String>,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Flags {
@@ -47,16 +48,23 @@ impl Flags {
         }
         let command = Subcommand::find(&path.join(" "));
         let prints_config = prints_config || command.path == "print-config";
-        let mut flags = Flags { command, levels, prints_config, warnings };
-        match flags.unused() {
-            Some(why) if !is_released_form => {
-                let why = format!("{why}; see `{} {} --help`", grammar::PROGRAM, command.path);
-                return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why + "\n").into());
+        let mut flags = Flags { command, levels, is_released_form, prints_config, warnings };
+        flags.reject(flags.unused())?;
+        flags.document()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
+    }
+
+    /// Fails because of `mistake`, if there is one. A released form only gets a warning.
+    pub(super) fn reject(&mut self, mistake: Option<String>) -> Result<(), clap::Error> {
+        match mistake {
+            Some(why) if !self.is_released_form => {
+                let why =
+                    format!("{why}; see `{} {} --help`\n", grammar::PROGRAM, self.command.path);
+                return Err(clap::Error::raw(ErrorKind::ArgumentConflict, why));
             }
-            Some(why) if !prints_config => flags.warnings.push(why),
+            Some(why) if !self.prints_config => self.warnings.push(why),
             _ => {}
         }
-        flags.document()?.map_or(Ok(flags), |text| Err(ConfigError::Document(text)))
+        Ok(())
     }
 
     /// Describes the flags that the command would ignore. The environment and the file are not checked,
@@ -108,8 +116,8 @@ impl Flags {
         self.levels.iter().rev().find_map(|level| level.get_one("config"))
     }
 
-    pub(super) fn configures_server(&self) -> bool {
-        matches!(self.command.path, "" | "print-config")
+    pub(super) fn command(&self) -> &'static Subcommand {
+        self.command
     }
 
     pub(super) fn needs_password(&self) -> bool {
@@ -120,7 +128,6 @@ impl Flags {
     pub(super) fn select_command(&self, settings: &mut Settings) {
         settings.print = self.prints_config;
         settings.serves = self.command.path.is_empty() && !self.prints_config;
-        settings.warnings.clone_from(&self.warnings);
         match self.command.path {
             "backup" => {
                 settings.backup = self.own().get_one("destination").cloned();

@@ -1,7 +1,11 @@
-//! Finds the server's options that have no effect, because the feature that they tune is off.
+//! Finds options that a command can use, but that have no effect because of other options or the
+//! state of the data directory.
 
 use super::options::{OPTIONS, defaults};
+use super::subcommands::Subcommand;
 use super::{Settings, Source};
+use crate::backup::socket;
+use crate::tier_decision::records_bucket;
 use crate::{Config, auto_journal};
 
 /// Options that depend on a feature.
@@ -38,8 +42,29 @@ const DEPENDENCIES: [Dependency; 4] = [
     },
 ];
 
-/// One warning for each such option. A file that `print-config` wrote lists the defaults, which get none.
-pub(super) fn warnings(settings: &Settings) -> Vec<String> {
+pub(super) fn warnings(command: &Subcommand, settings: &Settings) -> Vec<String> {
+    let data = &settings.broker.data;
+    let why = match command.path {
+        "" | "print-config" => return of_features(settings),
+        // The socket may be stale, so the warning is conditional.
+        "backup" | "losses" if data.join(socket::NAME).exists() => {
+            "if a broker is running, because it then does the work with its own options"
+        }
+        "tier confirm" | "tier claim" | "tier discard" if records_bucket(data) => {
+            "because the decision applies to the bucket that this directory's broker uses"
+        }
+        _ => return Vec::new(),
+    };
+    let flags = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {
+        let is_local = option.key == "data" || option.key.starts_with("log_");
+        **source == Source::CommandLine && command.uses(option.key) && !is_local
+    });
+    flags.map(|(option, _)| format!("--{} has no effect {why}", option.flag())).collect()
+}
+
+/// One warning for each option of a feature that is off. A file that `print-config` wrote lists the
+/// defaults, which get none.
+fn of_features(settings: &Settings) -> Vec<String> {
     let defaults = defaults();
     let chosen = OPTIONS.iter().zip(&settings.sources).filter(|(option, source)| {
         **source == Source::CommandLine || (option.show)(settings) != (option.show)(&defaults)

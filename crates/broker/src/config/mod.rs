@@ -14,7 +14,8 @@
 //! | `variables` | variables that set no option |
 //! | `read` | merges the sources |
 //! | `check` | ranges and conflicts |
-//! | `ineffective` | options of a feature that is off |
+//! | `ineffective` | options that have no effect in the present state |
+//! | `overlap` | an output inside the bucket |
 //!
 //! The option `log_level` is `--log-level` on the command line, `CORELOG_LOG_LEVEL` in the environment
 //! and `log_level` in the file. Flags override the environment, which overrides the file.
@@ -27,6 +28,7 @@ mod grammar;
 mod ineffective;
 mod kinds;
 mod options;
+mod overlap;
 mod password;
 mod path;
 mod read;

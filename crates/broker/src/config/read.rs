@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use super::flags::Flags;
 use super::options::{OPTIONS, Opt, defaults};
-use super::{ConfigError, Settings, Source, file, ineffective, password, path};
+use super::{ConfigError, Settings, Source, file, ineffective, overlap, password, path};
 use crate::PASSWORD_VARIABLE;
 use crate::log::Events;
 
@@ -18,7 +18,7 @@ pub fn read(
     args: impl IntoIterator<Item = OsString>,
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Settings, ConfigError> {
-    let flags = Flags::parse(args)?;
+    let mut flags = Flags::parse(args)?;
     let mut settings = defaults();
     flags.select_command(&mut settings);
     let expand = |name: &str, text: &OsStr| {
@@ -61,9 +61,9 @@ pub fn read(
     if settings.broker.data.as_os_str().is_empty() && settings.cluster.is_none() {
         return Err(ConfigError::NoData);
     }
-    if flags.configures_server() {
-        settings.warnings.extend(ineffective::warnings(&settings));
-    }
+    flags.reject(overlap::find(&settings))?;
+    let ineffective = ineffective::warnings(flags.command(), &settings);
+    settings.warnings = [flags.warnings, ineffective].concat();
     Ok(settings)
 }
 

@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use corelog::format::tier::OWNER_FILE;
 use corelog_broker::config::{self, ConfigError, Settings};
 
 use crate::launch::{broker, directory, program};
@@ -112,6 +113,39 @@ fn an_option_of_a_feature_that_is_off_gets_a_warning() {
     let log = server.env("CORELOG_TIER_LOCAL_AGE", "1h").start().terminate();
     assert_eq!(log.matches("option_ignored").count(), 1, "{log}");
     assert!(log.contains("CORELOG_TIER_LOCAL_AGE has no effect without --tier"), "{log}");
+}
+
+#[test]
+fn a_command_warns_about_flags_that_the_directorys_broker_overrides() {
+    let dir = directory();
+    let warnings = |command: &str| {
+        let line = format!("{command} --tier ./other --data {}", dir.path().display());
+        read(&line).unwrap().warnings().join("\n")
+    };
+    for (file, command) in [("control.sock", "losses"), (OWNER_FILE, "tier discard")] {
+        assert_eq!(warnings(command), "");
+        std::fs::write(dir.path().join(file), "").unwrap();
+        assert!(warnings(command).starts_with("--tier has no effect"), "{command}");
+    }
+}
+
+#[test]
+fn no_subcommand_writes_its_output_into_the_bucket() {
+    let dir = directory();
+    std::fs::create_dir(dir.path().join("bucket")).unwrap();
+    std::os::unix::fs::symlink("bucket", dir.path().join("link")).unwrap();
+    let root = dir.path().display();
+    for (released, subcommand) in [
+        ("--restore --data", "tier restore --data"),
+        ("--self-contained --backup", "backup --self-contained"),
+    ] {
+        let [old, new, beside] =
+            [(released, "link/x"), (subcommand, "link/x"), (subcommand, "bucket2")]
+                .map(|(command, to)| read(&format!("{command} {root}/{to} --tier {root}/bucket")));
+        assert!(old.unwrap().warnings()[0].contains("inside the bucket"));
+        assert!(new.unwrap_err().to_string().contains("inside the bucket"));
+        assert!(beside.unwrap().warnings().is_empty());
+    }
 }
 
 #[test]
