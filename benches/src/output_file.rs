@@ -14,6 +14,11 @@ use crate::place;
 /// The directories of a data directory. Even a new file in them can do harm.
 const ENGINE_DIRS: [&str; 4] = ["streams", "journal", "cluster", "trash"];
 
+/// Files of a data directory or a partition that may not exist yet.
+const STORED_NAMES: &str = "catalog.redb users root-password clock control.sock cluster-node manifest \
+                            consumer_offsets accept-loss tier-manifest tier-owner tier-claim \
+                            tier-confirm tier-discard";
+
 /// No file of the engine or the broker has one of these extensions.
 const RESULT_EXTENSIONS: [&str; 5] = ["json", "html", "csv", "hlog", "hdr"];
 
@@ -84,7 +89,7 @@ fn owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
     }
     let is_among = |name: &OsStr, names: &[&str]| names.iter().any(|it| name == *it);
     let is_result = file.extension().is_some_and(|end| is_among(end, &RESULT_EXTENSIONS));
-    let replaces_data = file.exists() && !is_result;
+    let replaces_data = file.exists() && !is_result || has_stored_name(file);
     for dir in file.ancestors().skip(1) {
         let entry = file.strip_prefix(dir).ok()?.iter().next()?;
         let kind =
@@ -100,6 +105,14 @@ fn owner(file: &Path, working_dir: Option<&Path>) -> Option<String> {
         return Some(format!("the {kind} directory {}", dir.display()));
     }
     None
+}
+
+/// Whether an engine or a broker would read a file of this name.
+fn has_stored_name(file: &Path) -> bool {
+    let name = file.file_name().and_then(OsStr::to_str).unwrap_or_default();
+    STORED_NAMES.split(' ').any(|stored| name == stored)
+        || name.ends_with("-INCOMPLETE")
+        || parse_file_name(name).is_some()
 }
 
 /// A directory whose catalog was lost counts too.

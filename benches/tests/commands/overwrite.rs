@@ -50,6 +50,8 @@ fn an_output_replaces_no_stored_data() {
         "kept/contents/new.json",
         "data/catalog.redb",
         "data/streams/new.json",
+        "data/users",
+        "copy/00000000000000000020.log",
         "copy/00000000000000000000.log",
     ] {
         let printed = ran(&dir, &format!("verify kept --json {output}"), 2);

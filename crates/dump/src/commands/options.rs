@@ -203,8 +203,9 @@ impl<'a> Invocation<'a> {
     /// Fails if an output would harm stored data. Otherwise returns the warnings.
     pub(crate) fn check(&self) -> Result<Vec<String>, Failure> {
         let inputs = self.paths(is_input);
+        let mut misplaced = Vec::new();
         for output in self.paths(is_output) {
-            guard::check_output(&output, &inputs)?;
+            misplaced.extend(guard::check_output(&output, &inputs)?);
         }
         let ignored = effects(&self.command).filter_map(|(id, effect)| match effect {
             Unless(is_ignored, why) if self.requests(id) && is_ignored(self) => {
@@ -212,7 +213,7 @@ impl<'a> Invocation<'a> {
             }
             _ => None,
         });
-        Ok(ignored.chain(guard::check_stdout(&inputs)?).collect())
+        Ok(ignored.chain(misplaced).chain(guard::check_stdout(&inputs)?).collect())
     }
 
     fn requests(&self, id: &str) -> bool {

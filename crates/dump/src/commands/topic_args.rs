@@ -42,8 +42,14 @@ impl TopicArgs {
             self.select_by_name(&mut found, &catalogs);
         }
         if let Some(id) = self.partition.filter(|_| !found.partitions.is_empty()) {
+            let has_export = found.partitions.iter().any(discover::Partition::has_export);
             found.partitions.retain(|partition| partition.id == Some(id));
-            if found.partitions.is_empty() {
+            if has_export {
+                found.ignored.push(format!(
+                    "warning: --partition selects no batches of an export; read it without the \
+                     option, or export its source with `extract --partition {id}`"
+                ));
+            } else if found.partitions.is_empty() {
                 found.ignored.push(format!("warning: --partition: no directory has the id {id}"));
             }
         }

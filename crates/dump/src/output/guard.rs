@@ -18,18 +18,21 @@ use crate::source::input::is_stdin;
 const DATA_DIR_FILES: [&str; 4] =
     ["catalog.redb", OWNER_FILE, INCOMPLETE_BACKUP_FILE, INCOMPLETE_RESTORE_FILE];
 
-/// Fails if `output` would add a file to a protected directory. If `output` is itself a directory,
-/// the new file has a segment's name. [`super::target::create`] protects the files that exist.
-pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<(), Failure> {
+/// Fails if `output` would add a file that an engine uses to a protected directory. Any other file there
+/// gets a warning. If `output` is itself a directory, the new file has a segment's name.
+/// [`super::target::create`] protects the files that exist.
+pub(crate) fn check_output(output: &Path, inputs: &[PathBuf]) -> Result<Option<String>, Failure> {
     let (dir, is_stored_name) = match fs::metadata(output) {
-        _ if is_stdout(output) => return Ok(()),
+        _ if is_stdout(output) => return Ok(None),
         Ok(about) if about.is_dir() => (output, true),
-        Ok(_) => return Ok(()),
+        Ok(_) => return Ok(None),
         Err(_) => (parent(output), discover::has_stored_name(output)),
     };
     match protection(dir, is_stored_name, inputs) {
-        Some(place) => Err(refusal(output, &format!("into {place}"))),
-        None => Ok(()),
+        Some(place) if is_stored_name => Err(refusal(output, &format!("into {place}"))),
+        place => Ok(place.map(|place| {
+            format!("warning: {} is in {place}; write it to another directory", Shown(output))
+        })),
     }
 }
 

@@ -4,7 +4,8 @@
 //! directory still holds the same log afterwards.
 
 use std::collections::HashMap;
-use std::io::Write;
+use std::fs::File;
+use std::io::{BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::SystemTime;
@@ -18,7 +19,8 @@ use crate::scan::records::data_dir;
 use crate::scan::tiered::local_manifest;
 use crate::scan::topics::partition_key;
 use crate::session::Session;
-use crate::source::discover::{self, Partition};
+use crate::source::discover::{self, Partition, Segment};
+use crate::source::live::{Held, held_at};
 
 /// A partition just before it is read.
 pub(crate) struct Snapshot {
@@ -84,7 +86,7 @@ impl<'a> Watch<'a> {
         let result = read(&mut attempt, snapshots.each_ref().map(Option::as_ref));
         // A directory that cannot be moved is emptied in place, and its manifest is deleted last.
         let is_suspect = result.is_err() || !attempt.is_clean();
-        let mut is_replaced = |it| is_suspect && self.is_being_deleted(it) || self.has_changed(it);
+        let mut is_replaced = |it| is_suspect && self.is_unsettled(it) || self.has_changed(it);
         if let Some(index) = listed.iter().position(|it| it.is_some_and(&mut is_replaced)) {
             if let Some(partition) = listed[index].filter(|_| !attempt.is_clean()) {
                 let dir = Shown(&partition.dir);
@@ -102,10 +104,12 @@ impl<'a> Watch<'a> {
         result.map(Outcome::Read)
     }
 
-    /// True if the log that `partition` held when the command began has since been purged or deleted.
-    pub(crate) fn has_ended(&mut self, partition: &Partition) -> bool {
-        self.first_seen(partition).is_some()
-            && (self.has_changed(partition) || self.is_being_deleted(partition))
+    /// True if an engine has created, purged or deleted `partition` since the command began, or is doing so.
+    pub(crate) fn is_replaced(&mut self, partition: &Partition) -> bool {
+        let Some(first_seen) = self.incarnations.get(partition.dir.as_path()) else { return false };
+        // A directory that was absent from the start has not changed.
+        let existed = first_seen.is_some() || !partition.segments.is_empty();
+        existed && self.has_changed(partition) || self.is_unsettled(partition)
     }
 
     /// Why two partitions with the same ids hold different logs, if their catalogs record that they do.
@@ -126,6 +130,23 @@ impl<'a> Watch<'a> {
         partition.whole
             && (incarnation(partition) != self.first_seen(partition)
                 || partition.dir.try_exists().is_ok_and(|exists| !exists))
+    }
+
+    fn is_unsettled(&mut self, partition: &Partition) -> bool {
+        self.is_being_created(partition) || self.is_being_deleted(partition)
+    }
+
+    /// An engine creates the first segment before the manifest. Without an engine, that state is damage.
+    fn is_being_created(&self, partition: &Partition) -> bool {
+        let is_blank = |segment: &Segment| {
+            let bytes = File::open(&segment.path).map(|it| BufReader::new(it.take(4096)).bytes());
+            segment.named_offset == Some(0)
+                && bytes.is_ok_and(|mut bytes| bytes.all(|byte| matches!(byte, Ok(0))))
+        };
+        partition.whole
+            && self.first_seen(partition).is_none()
+            && matches!(&partition.segments[..], [only] if is_blank(only))
+            && data_dir(&partition.dir).is_some_and(|it| held_at(&it.join("LOCK")) == Held::Yes)
     }
 
     fn is_being_deleted(&mut self, partition: &Partition) -> bool {

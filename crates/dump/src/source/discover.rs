@@ -429,6 +429,9 @@ pub(crate) fn has_stored_name(path: &Path) -> bool {
     };
     known.any(|known| name == *known)
         || name.starts_with(OWNER_FILE)
+        // The engine may need these names for directories.
+        || LEVELS.iter().chain(&["journal", "trash", "cluster"]).any(|dir| name == *dir)
+        || decimal(name).is_some()
         || parse_file_name(name).is_some()
         || is_named_by_offset(name)
         || kind::journal_named(path).is_some()

@@ -13,6 +13,7 @@ use super::discover::{Segment, partition_id};
 use super::map::Pattern;
 use super::{Access, Source, input, kind};
 use crate::failure::{Failure, Shown};
+use crate::scan::resync::{self, Effort, Next};
 
 /// The extension of the empty file that marks `{offset}.log` as an export.
 const MARKER_EXTENSION: &str = "export";
@@ -65,8 +66,8 @@ fn is_standalone(path: &Path) -> bool {
     !manifest.exists() && !path.with_extension("index").exists() && partition_id(dir).is_none()
 }
 
-/// Whether an intact batch is followed by an intact one that does not continue it, in a file without
-/// trailing zeros.
+/// Whether a file without trailing zeros has intact batches of two partitions, or an intact batch that
+/// does not continue the intact one directly before it.
 fn has_jumps(file: &Segment) -> Result<bool, Failure> {
     // Looking up the file's lock is slow, and makes no difference here.
     let mut source = file.open(Access { ours: true, ..Access::default() })?;
@@ -77,19 +78,35 @@ fn has_jumps(file: &Segment) -> Result<bool, Failure> {
     source.expect(Pattern::Sparse);
     let (mut at, mut has_jump) = (0, false);
     let mut previous: Option<BatchHeader> = None;
-    while let Ok(header) = BatchHeader::parse(source.window(at, BATCH_HEADER_LEN as u64)?)
-        && header.batch_length <= source.len() - at
-    {
-        if let Some(previous) = previous.filter(|it| !has_jump && !continues(it, &header)) {
-            has_jump = is_intact(&mut source, at - previous.batch_length, &previous)?
-                && is_intact(&mut source, at, &header)?;
+    // That of the first intact batch.
+    let mut partition = None;
+    let mut effort = Effort::of_file(source.len());
+    // A shorter rest may be the start of a header that was truncated.
+    while source.len() - at >= BATCH_HEADER_LEN as u64 {
+        let parsed = BatchHeader::parse(source.window(at, BATCH_HEADER_LEN as u64)?);
+        let Some(header) = parsed.ok().filter(|it| it.batch_length <= source.len() - at) else {
+            if source.zeros_to_end(at)? {
+                return Ok(false);
+            }
+            match resync::find(&mut source, at, None, &mut effort)? {
+                Next::At(next) if next > at => (at, previous) = (next, None),
+                _ => break,
+            }
+            continue;
+        };
+        let before = previous.filter(|it| !continues(it, &header));
+        let is_new = before.is_some() || partition != Some(header.partition_id);
+        if !has_jump && is_new && is_intact(&mut source, at, &header)? {
+            has_jump = *partition.get_or_insert(header.partition_id) != header.partition_id;
+            if let Some(before) = before {
+                has_jump |= is_intact(&mut source, at - before.batch_length, &before)?;
+            }
         }
         let is_large = header.batch_length >= SPARSE_BATCH_BYTES;
         source.expect(if is_large { Pattern::Sparse } else { Pattern::Sequential });
         (at, previous) = (at + header.batch_length, Some(header));
     }
-    // A shorter rest may be the start of a header that was truncated.
-    Ok(has_jump && (source.len() - at < BATCH_HEADER_LEN as u64 || !source.zeros_to_end(at)?))
+    Ok(has_jump)
 }
 
 /// Whether `next` may follow `previous` in a segment.

@@ -153,10 +153,10 @@ fn logs_that_only_share_an_id_are_not_compared() {
     assert!(shared(&[], data.path(), backup.path()).expect(1).out.contains("0 to 0 differ"));
 }
 
-const SPARSE_END: u64 = 179;
+pub(crate) const SPARSE_END: u64 = 179;
 
 /// Stores a manifest for [`sparse_log`].
-fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first_offset: u64) {
+pub(crate) fn store_manifest(dir: &Path, incarnation: u64, log_start: u64, first_offset: u64) {
     let mark = Mark { segment: SPARSE_END - 1, next_offset: SPARSE_END, ..Mark::default() };
     let local = Manifest { sequence: 1, incarnation, first_offset, adopted_end: 0, mark };
     let slot = TieredManifest { local, log_start }.encode();
@@ -245,4 +245,21 @@ fn shared_applies_to_copied_files_and_to_json() {
     let other = scratch.file("c.log", &Segment::new(0, 2, &[2]).bytes);
     let out = shared(&["--color", "always"], &a, &other).expect(1).out;
     assert!(out.contains("\x1b[1;31mlogs differ in 1 of 1"), "{out}");
+}
+
+#[test]
+fn a_partition_without_a_manifest_is_being_created_only_while_an_engine_runs() {
+    let (data, engine) = written(false);
+    let backup = Scratch::new();
+    engine.client().backup(backup.path()).wait().unwrap();
+    engine.close_blocking().unwrap();
+    let partition = data.path().join("streams/0/topics/0/partitions/0");
+    fs::remove_dir_all(&partition).unwrap();
+    fs::create_dir(&partition).unwrap();
+    fs::write(partition.join(segment_file_name(0)), "").unwrap();
+    assert!(shared(&[], data.path(), backup.path()).expect(1).out.contains("differ in 1 of 8"));
+    let lock = fs::File::open(data.path().join("LOCK")).unwrap();
+    lock.lock().unwrap();
+    shared(&[], data.path(), backup.path()).expect(0);
+    dump([Path::new("index"), Path::new("check"), data.path()]).expect(0);
 }

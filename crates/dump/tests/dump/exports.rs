@@ -96,6 +96,24 @@ fn damage_in_an_export_is_reported_and_skipped() {
     let flipped = scratch.file("flipped", &bytes);
     assert_eq!(payloads(&["--offset", "2"], &flipped, 1), "0-2 2-2");
     assert!(dump(with_path(&["verify"], &flipped)).expect(1).out.starts_with("corrupt"));
+    // The header before the first change of partition.
+    bytes[batch_len..2 * batch_len - 8].fill(0xff);
+    assert_eq!(payloads(&["--offset", "0"], &scratch.file("header", &bytes), 1), "0-0 1-0 2-0");
+}
+
+#[test]
+fn commands_that_need_a_single_log_do_not_take_an_export_for_one() {
+    let scratch = Scratch::new();
+    let bytes = export(&[], &topic(&scratch));
+    let (all, part) =
+        (scratch.file("all", &bytes), scratch.file("part", &bytes[..bytes.len() / 3 * 2]));
+    let ran = dump([Path::new("diff"), Path::new("--shared"), &all, &part]).expect(1);
+    assert!(ran.out.starts_with("logs differ") && ran.err.contains("no effect"), "{ran:?}");
+    let ran = dump(with_path(&["index", "rebuild", "--apply"], &all));
+    assert!(ran.err.contains("an export has no index") && !ran.err.contains("rename"), "{ran:?}");
+    assert!(
+        dump(with_path(&["show", "--partition", "1"], &all)).err.contains("extract --partition 1")
+    );
 }
 
 #[test]

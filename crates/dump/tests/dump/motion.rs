@@ -3,15 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog::{Ack, BatchBuilder, Client, Engine, Message, PartitionId, TopicConfig};
 use corelog_testkit::campaign_size;
 use corelog_testkit::wait::until;
 
-use crate::diff::sparse_log;
-use crate::support::{Scratch, binary, dump};
+use crate::diff::{SPARSE_END, store_manifest};
+use crate::support::{Scratch, Segment, binary, dump};
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// Six segments, then the oldest goes.
@@ -123,23 +122,34 @@ fn newest(dir: &str) -> u64 {
 #[test]
 fn partitions_that_are_deleted_during_verification_are_not_damage() {
     let scratch = Scratch::new();
-    let partitions = scratch.path().join("partitions");
+    let topics = scratch.path().join("topics");
     // Their reports exceed the output buffer, so the command blocks between two partitions.
-    (0..12).for_each(|id| sparse_log(&partitions.join(id.to_string())));
+    for dir in (0..6).map(|id| topics.join(format!("{id}/partitions/0"))) {
+        std::fs::create_dir_all(&dir).unwrap();
+        for base in 0..SPARSE_END {
+            let bytes = Segment::new(0, base, &[1]).bytes;
+            std::fs::write(dir.join(format!("{base:020}.log")), bytes).unwrap();
+        }
+        store_manifest(&dir, 1, 0, 0);
+    }
     let (mut reader, writer) = std::io::pipe().unwrap();
     rustix::pipe::fcntl_setpipe_size(&writer, 4096).unwrap();
-    let child = binary()
+    let log = scratch.path().join("stderr");
+    let mut child = binary()
         .args(["verify", "--jobs", "1"])
-        .arg(scratch.path())
+        .arg(&topics)
         .stdout(writer)
-        .stderr(Stdio::piped())
+        .stderr(std::fs::File::create(&log).unwrap())
         .spawn()
         .unwrap();
     until("the first report", || rustix::io::ioctl_fionread(&reader).unwrap(), |len| *len > 0);
-    std::fs::rename(&partitions, scratch.path().join("trash")).unwrap();
+    std::fs::rename(&topics, scratch.path().join("trash")).unwrap();
     std::io::copy(&mut reader, &mut std::io::sink()).unwrap();
-    let output = child.wait_with_output().unwrap();
-    let text = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{text}");
-    assert!(text.contains("partitions/11: not verified; it was purged or deleted"), "{text}");
+    let status = child.wait().unwrap();
+    let text = std::fs::read_to_string(&log).unwrap();
+    assert!(status.success(), "{text}");
+    assert!(
+        text.contains("5/partitions/0: not verified; it was just created, purged or deleted"),
+        "{text}"
+    );
 }

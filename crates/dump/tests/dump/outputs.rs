@@ -31,7 +31,7 @@ fn assert_refused(output: &Output) {
 }
 
 #[test]
-fn no_file_is_added_to_an_input_a_partition_or_a_data_directory() {
+fn no_stored_name_is_added_to_an_input_a_partition_or_a_data_directory() {
     let (data, engine) = written(false);
     engine.close_blocking().unwrap();
     let (other, partition) = (Scratch::new(), data.path().join(PARTITION));
@@ -44,16 +44,16 @@ fn no_file_is_added_to_an_input_a_partition_or_a_data_directory() {
     symlink(data.path(), other.path().join("data")).unwrap();
     let before = contents(other.path());
     assert_refused(&run_in(&partition, "extract -o . ."));
-    assert_refused(&run_in(&partition, "stats --svg ../../x.svg ."));
+    assert_refused(&run_in(&partition, "stats --svg ../9 ."));
     for words in [
         "extract --offset 2.. -o link copy",
-        "extract -o link/../x copy",
-        "extract --format ndjson -o data/x copy",
-        "stats --svg data/streams/x.svg copy",
-        "extract -o moved/x copy",
-        "extract -o iggy/x copy",
-        "extract -o iggy/streams/0/x copy",
-        "extract -o copy/x copy",
+        "extract -o link/../9 copy",
+        "extract --format ndjson -o data/users copy",
+        "stats --svg data/streams/7 copy",
+        "extract -o moved/consumer_offsets copy",
+        "extract -o iggy/LOCK copy",
+        "extract -o iggy/streams/0/topics/1 copy",
+        "extract -o copy/manifest copy",
         "extract --offset 2.. -o copy moved",
         "extract --offset 2.. -o copy copy/00000000000000000000.log",
     ] {
@@ -63,7 +63,16 @@ fn no_file_is_added_to_an_input_a_partition_or_a_data_directory() {
     // These only pass through a protected directory, or add a harmless file beside a copy.
     for words in ["extract -o moved/../x moved", "extract -o copy/x copy/00000000000000000000.log"]
     {
-        assert!(run_in(other.path(), words).status.success(), "{words}");
+        let output = run_in(other.path(), words);
+        assert!(
+            output.status.success() && !output.stderr.starts_with(b"corelog-dump: warning"),
+            "{words}: {output:?}"
+        );
+    }
+    // No engine uses these names, and earlier releases wrote them.
+    for words in ["stats --svg data/x.svg data", "extract -o copy/y copy"] {
+        let output = run_in(other.path(), words);
+        assert!(output.status.success() && output.stderr.starts_with(b"corelog-dump: warning"));
     }
 }
 

@@ -115,7 +115,11 @@ fn by_bytes(
         // Retention, eviction and journals change which batches are in an engine's segments, so
         // segments that start or end at different offsets are compared by offset.
         let has_ended = left.has_ended() || right.has_ended();
-        if args.shared || is_engines && (has_ended || !bytes::start_together(a, b)) {
+        if a.has_export() || b.has_export() {
+            if args.shared {
+                session.say("warning: --shared has no effect on an export; compare its sources")?;
+            }
+        } else if args.shared || is_engines && (has_ended || !bytes::start_together(a, b)) {
             return Ok(None);
         }
         session.damage();

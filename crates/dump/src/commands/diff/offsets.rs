@@ -81,6 +81,10 @@ impl<'a> Side<'a> {
         Snapshot { manifest, partition }: &'a Snapshot,
         everything: &'a Selection,
     ) -> Result<Side<'a>, Failure> {
+        if let Some(export) = partition.segments.iter().find(|it| it.is_export) {
+            let why = "an export may repeat offsets, so it can only be compared with another file";
+            return Err(Failure::not_ours(&export.path, why));
+        }
         let mut cursor = Cursor::new(partition, everything, Order::Forwards, 2);
         let head = cursor.next(session)?;
         let has_catalog =

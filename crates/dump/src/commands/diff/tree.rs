@@ -95,11 +95,15 @@ pub(super) fn run(
     }
     let comparisons = || all.iter().map(|it| &it.comparison);
     let is_sound = session.is_clean();
-    let differing = comparisons().filter(|it| !it.differences.is_empty()).count();
-    if differing > 0 && !args.shared {
+    let unequal = comparisons().filter(|it| !it.differences.is_empty()).count();
+    if unequal > 0 && !args.shared {
         session.damage();
     }
-    let is_equal = is_sound && differing == 0 && all.iter().all(Report::is_complete);
+    let is_equal = is_sound && unequal == 0 && all.iter().all(Report::is_complete);
+    let differing = match args.shared {
+        true => comparisons().filter(|it| it.has_conflict).count(),
+        false => unequal,
+    };
     let bytes = comparisons().map(|it| it.identical_bytes).sum();
     if args.json {
         let mut document = bytes::document(&first.unwrap_or((bytes, None)));

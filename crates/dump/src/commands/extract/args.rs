@@ -32,8 +32,8 @@ pub(crate) struct ExtractArgs {
     #[arg(long, value_enum, default_value = "raw", hide_possible_values = true)]
     pub(crate) format: Format,
     /// Write to this new file; - is standard output, the default. Given a directory, raw batches are
-    /// written to a file in it that is named like a segment. It must be outside of every input,
-    /// partition and data directory.
+    /// written to a file in it that is named like a segment. That directory must be outside of
+    /// every input, partition and data directory.
     #[arg(short, long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
     /// Payload encoding for --format ndjson: text, hex, base64 or none.

@@ -37,6 +37,7 @@ use crate::scan::durable::{Doubt, Durable};
 use crate::scan::index_check::IndexState;
 use crate::scan::records;
 use crate::scan::tiered::Tiered;
+use crate::scan::watch::Watch;
 use crate::session::Session;
 use crate::source::Access;
 use crate::source::discover::{self, Accept, Partition};
@@ -349,6 +350,7 @@ pub(crate) fn indexes(
     let mut documents = Documents::begin(session, how, "indexes")?;
     // The partitions of a data directory share its lock, so they would all report the same refusal.
     session.suppress_repeats();
+    let watch = &mut Watch::new(partitions);
     for partition in partitions {
         let locks = match rebuild {
             true => locks(partition, how.apply)?,
@@ -361,7 +363,9 @@ pub(crate) fn indexes(
                 continue;
             }
         };
-        let (reports, _) = verify::partition_reports(session, partition)?;
+        let Some((reports, _)) = verify::watched_reports(session, watch, partition)? else {
+            continue;
+        };
         for report in reports {
             let is_faulty = report.index.is_faulty();
             let is_wanted = is_faulty || report.index != IndexState::Ok && report.batches > 0;
@@ -376,7 +380,10 @@ pub(crate) fn indexes(
                 session.damage();
             }
             if let (true, true, None) = (is_faulty, rebuild, report.named_offset) {
-                session.say(alone::unnamed(&report.path, report.first_offset))?;
+                session.say(match partition.has_export() {
+                    true => format!("{}: an export has no index", Shown(&report.path)),
+                    false => alone::unnamed(&report.path, report.first_offset).to_string(),
+                })?;
             }
             let path = report.path.with_extension("index");
             let state = if made { "rebuilt" } else { report.index.word() };

@@ -178,20 +178,30 @@ pub(crate) fn run(
     Ok(())
 }
 
-/// The reports on the files of one partition, held against each other, and the one on the partition.
+/// The reports on a partition's files, and the one on the partition.
 pub(crate) fn partition_reports(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<(Vec<Report>, PartitionReport), Failure> {
+    // A repair needs every finding, so nothing is watched.
+    let found = watched_reports(session, &mut Watch::new([]), partition)?;
+    found.ok_or_else(|| Failure::not_ours(&partition.dir, "not checked"))
+}
+
+/// The same, or `None` if an engine has replaced the partition meanwhile.
+pub(crate) fn watched_reports(
+    session: &mut Session,
+    watch: &mut Watch<'_>,
+    partition: &Partition,
+) -> Result<Option<(Vec<Report>, PartitionReport)>, Failure> {
     let how = How { json: false, level: Level::Full, jobs: 1, backlogs: false };
     let mut found = None;
     let one = std::slice::from_ref(partition);
-    // A repair needs every finding, so nothing is watched.
-    each_partition(session, &mut Watch::new([]), one, how, &mut |_, reports, about| {
+    each_partition(session, watch, one, how, &mut |_, reports, about| {
         found = Some((reports, about));
         Ok(())
     })?;
-    found.ok_or_else(|| Failure::not_ours(&partition.dir, "not checked"))
+    Ok(found)
 }
 
 /// What is done with the reports on a partition.
@@ -284,9 +294,14 @@ fn finish(
     let is_sound = matches!(work.manifested(), Ok((_, None)))
         && failures.is_empty()
         && !about.is_damaged()
-        && reports.iter().all(|report| report.verdict == Verdict::Clean);
-    if !is_sound && watch.has_ended(work.partition) {
-        return session.say(format_args!("{}: not verified; it was purged or deleted", Shown(dir)));
+        && reports
+            .iter()
+            .all(|report| report.verdict == Verdict::Clean && !report.index.is_faulty());
+    if !is_sound && watch.is_replaced(work.partition) {
+        return session.say(format_args!(
+            "{}: not verified; it was just created, purged or deleted",
+            Shown(dir)
+        ));
     }
     match work.manifested() {
         Ok((_, None)) => {}
