@@ -12,7 +12,7 @@ use crate::commands::topic_args::TopicArgs;
 /// A message's delay is its server timestamp minus its origin timestamp. Negative delays, caused by
 /// clock skew, are counted separately. Percentiles are accurate to within 12.5%.
 ///
-/// Example: corelog-dump stats --time -1h.. --svg /tmp/hour.svg streams/0/topics/0
+/// Example: corelog-dump stats --time -1h.. --svg ~/hour.svg streams/0/topics/0
 #[derive(Debug, Args)]
 pub(crate) struct StatsArgs {
     /// Data directories, topics, partitions or .log files.

@@ -122,8 +122,11 @@ impl World {
             }
             Condition::JournalLost => {
                 let journal = Journal::new(shared.clone(), |_| {});
-                let why =
-                    IoError::new(IoOp::Read, "journal", std::io::Error::other("see the losses"));
+                let why = IoError::new(
+                    IoOp::Read,
+                    "journal",
+                    std::io::Error::other("see `corelog-broker losses`"),
+                );
                 journal.restore(place().incarnation, Replay::default().in_doubt(why.into()));
                 node.log = Log::open_journaled(shared, journal, place(), config).await.unwrap().0;
             }
@@ -217,7 +220,7 @@ async fn check(world: &World, condition: Condition, operation: Operation) -> Res
             let _ = node.log.close().await;
             world.put_back(&files);
             (
-                if remedy == Remedy::Reopen { "open it again" } else { " --" },
+                if remedy == Remedy::Reopen { "open it again" } else { "`corelog-broker " },
                 world.start().await.log,
             )
         }
