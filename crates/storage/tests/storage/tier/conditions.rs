@@ -219,10 +219,12 @@ async fn check(world: &World, condition: Condition, operation: Operation) -> Res
         remedy @ (Remedy::Reopen | Remedy::Operator) => {
             let _ = node.log.close().await;
             world.put_back(&files);
-            (
-                if remedy == Remedy::Reopen { "open it again" } else { "`corelog-broker " },
-                world.start().await.log,
-            )
+            let advice = match (remedy, condition) {
+                (Remedy::Reopen, _) => "open it again",
+                (_, Condition::NoStore) => "restart with --tier",
+                _ => "`corelog-broker ",
+            };
+            (advice, world.start().await.log)
         }
     };
     world.sleep(2).await;
