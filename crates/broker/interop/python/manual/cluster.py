@@ -17,7 +17,7 @@ class Node:
         self.start()
 
     def start(self) -> None:
-        self.process = self.shell.start(CLUSTER.inline(r"--config nodeN\.toml$", nodeN=self.name))
+        self.process = self.shell.start(CLUSTER.inline("broker --config nodeN", nodeN=self.name))
 
     def lose_disk(self) -> None:
         stop(self.process)
