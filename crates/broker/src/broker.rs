@@ -167,6 +167,12 @@ impl Config {
         Certificate::load(self.tls_cert.as_deref(), self.tls_key.as_deref())
     }
 
+    /// Whether the engine may start a journal when it pays. Call it before the directory is opened.
+    pub(crate) fn journals_on_demand(&self) -> bool {
+        let by_default = || auto_journal::is_new(&self.data) || auto_journal::is_marked(&self.data);
+        self.journal_on_demand.unwrap_or_else(by_default)
+    }
+
     pub(crate) fn builder(&self, mut resources: Resources) -> EngineBuilder {
         resources.memory_bytes =
             resources.memory_bytes.min(self.memory_limit.unwrap_or(usize::MAX));
@@ -305,8 +311,7 @@ impl Broker {
         let builder =
             exporter.iter().map(Exporter::on_progress).fold(builder, EngineBuilder::on_progress);
         let is_new = auto_journal::is_new(&config.data);
-        let on_demand =
-            config.journal_on_demand.unwrap_or(is_new || auto_journal::is_marked(&config.data));
+        let on_demand = config.journals_on_demand();
         let open = || builder.journal_on_demand(on_demand).open();
         let engine =
             private_dir::create_for(&config.data, private_dir::MODE, OpenError::Directory, open)

@@ -4,9 +4,9 @@
 use super::options::{OPTIONS, defaults};
 use super::subcommands::Subcommand;
 use super::{Settings, Source};
+use crate::Config;
 use crate::backup::socket;
 use crate::tier_decision::records_bucket;
-use crate::{Config, auto_journal};
 
 /// Options that depend on a feature.
 struct Dependency {
@@ -34,10 +34,7 @@ const DEPENDENCIES: [Dependency; 4] = [
     },
     Dependency {
         prefixes: &["journal_bytes"],
-        is_on: |Config { journal, journal_on_demand, data, .. }| {
-            let by_default = || auto_journal::is_new(data) || auto_journal::is_marked(data);
-            *journal || journal_on_demand.unwrap_or_else(by_default)
-        },
+        is_on: |config| config.journal || config.journals_on_demand(),
         needs: "--journal true or auto",
     },
 ];

@@ -167,7 +167,8 @@ impl<'a> Watch<'a> {
     }
 }
 
-fn manifest(partition: &Partition) -> Option<TieredManifest> {
+/// The present manifest of a partition. Files that were named alone have none.
+pub(crate) fn manifest(partition: &Partition) -> Option<TieredManifest> {
     partition.whole.then(|| local_manifest(&partition.dir)).flatten()
 }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde::Serialize;
 
 use crate::scan::coverage::AcceptedLosses;
-use crate::scan::tiered::local_manifest;
+use crate::scan::watch;
 use crate::session::Session;
 use crate::source::discover::{self, Partition};
 
@@ -41,7 +41,7 @@ impl fmt::Display for Evicted {
 /// only in its bucket. An engine stores both before it deletes a segment, so after a read they explain
 /// every segment that retention or eviction took from it.
 pub(super) fn starts(partition: &Partition) -> Range<u64> {
-    if let Some(manifest) = local_manifest(&partition.dir).filter(|_| partition.whole) {
+    if let Some(manifest) = watch::manifest(partition) {
         return manifest.log_start..manifest.local.first_offset;
     }
     let now = partition.whole.then(|| discover::relisted(&partition.dir)).flatten();

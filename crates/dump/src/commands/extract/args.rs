@@ -11,7 +11,8 @@ use crate::output::rows::Payload;
 /// Export the selection as raw batches or NDJSON messages, or pipe its payloads to a command.
 ///
 /// The raw format copies every batch that contains a selected message unchanged; consecutive
-/// batches form a valid segment file, and show, verify and extract also read any other. --pipe runs COMMAND once in a shell, writes all payloads to
+/// batches form a valid segment file. Only corelog-dump can read an export whose batches are not
+/// consecutive. --pipe runs COMMAND once in a shell, writes all payloads to
 /// its standard input and passes its output through. Extraction stops if the command closes its
 /// input. Exits with 2 if the command fails or is killed.
 ///

@@ -183,7 +183,7 @@ pub(crate) fn partition_reports(
     session: &mut Session,
     partition: &Partition,
 ) -> Result<(Vec<Report>, PartitionReport), Failure> {
-    // A repair needs every finding, so nothing is watched.
+    // The caller needs a report on every partition, so none is skipped as replaced.
     let found = watched_reports(session, &mut Watch::new([]), partition)?;
     found.ok_or_else(|| Failure::not_ours(&partition.dir, "not checked"))
 }
