@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the runtime's tests of tasks that other threads wake with a glommio whose races are wide
 # open: a copy of its source in which the few instructions between two steps take microseconds. A
-# task that is freed twice there aborts the run. See crates/engine/src/runtime/executor/tasks.rs, `apart`.
+# task that is freed twice there aborts the run. See crates/runtime/src/executor/tasks.rs, `apart`.
 #
 #   scripts/foreign-wakes.sh [ROUNDS]
 set -euo pipefail
@@ -45,5 +45,5 @@ trap 'mv "$lock" Cargo.lock' EXIT
 for ((round = 1; round <= rounds; round++)); do
     CORELOG_TEST_FULL=1 CARGO_TARGET_DIR="$target" cargo test --quiet \
         --config "patch.crates-io.glommio.path=\"$target/glommio\"" \
-        -p corelog --lib runtime::tests::foreign -- --test-threads=1
+        -p corelog-runtime --lib tests::foreign -- --test-threads=1
 done

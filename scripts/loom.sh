@@ -1,18 +1,18 @@
 #!/bin/sh
-# Checks the lock-free protocols of the shard crate and the engine in all orders that loom finds.
+# Checks the lock-free protocols of the shard crate and the runtime in all orders that loom finds.
 set -eu
 cd "$(dirname "$0")/.."
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}/loom")
 mkdir -p "$target"
 
-# For crates/shard/tests/loom/runtime.rs: the engine's own source, over loom's atomics. Loom does
+# For crates/shard/tests/loom/runtime.rs: the runtime's own source, over loom's atomics. Loom does
 # not order a plain store after a concurrent swap, and would report lost wakes that cannot happen.
 export CORELOG_LOOM_MODULES="$target/modules.rs"
 for module in memory/lease ring/remote; do
     echo "mod ${module#*/} {"
     sed -e 's/std::sync::atomic/loom::sync::atomic/; s/sleeping.store(/sleeping.swap(/' \
         -e 's/rustix::io/super::io/' \
-        -e '/^#\[cfg(test)\]/,$d' "crates/engine/src/runtime/$module.rs"
+        -e '/^#\[cfg(test)\]/,$d' "crates/runtime/src/$module.rs"
     echo "}"
 done >"$CORELOG_LOOM_MODULES"
 

@@ -118,7 +118,7 @@ fn authors(traces: &[&Backtrace]) -> BTreeMap<Blamed, u32> {
     let mut ours = BTreeMap::new();
     for author in traces.iter().copied().filter_map(blame) {
         // Space for 64 MiB of log at a time is asked of the file threads, off the append's path.
-        if author.is_ours() && !author.place.starts_with("runtime/fs/file_threads.rs:") {
+        if author.is_ours() && !author.place.starts_with("fs/file_threads.rs:") {
             *ours.entry(author).or_default() += 1;
         }
     }

@@ -37,10 +37,10 @@ pub use crate::lifecycle::error::OpenError;
 pub use crate::lifecycle::tier::restore::RestoreError;
 pub use crate::lifecycle::tier::take_over::report::TakeOverError;
 pub use crate::limits::InvalidLimit;
-pub use crate::runtime::{DirectIoError, StartError, UringError, UringFacts};
 pub use crate::topic::OptionError;
 pub use corelog_format::{BuildError, FormatError, FormatErrorKind};
 pub use corelog_io::{IoError, IoOp};
+pub use corelog_runtime::{DirectIoError, StartError, UringError, UringFacts};
 pub use corelog_shard::{
     AppendError, ControlError, FailureReason, OffsetError, PartitionFailure, PollError, Unavailable,
 };

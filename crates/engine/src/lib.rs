@@ -129,7 +129,7 @@
 //!
 //! Types that may gain fields or variants are `non_exhaustive`. Construct [`Limits`] and
 //! [`TopicConfig`] with `..Default::default()`.
-#![deny(unsafe_code)]
+#![forbid(unsafe_code)]
 
 mod api;
 pub mod backup;
@@ -148,7 +148,6 @@ pub mod metrics;
 mod observe;
 pub mod repair;
 pub mod replication;
-mod runtime;
 pub mod stats;
 pub mod streams;
 pub mod tier;
@@ -159,15 +158,15 @@ pub use api::client::Client;
 pub use api::context::ShardContext;
 pub use api::engine::Engine;
 pub use api::poll::Poll;
+pub use corelog_runtime::Pinning;
+#[doc(hidden)]
+pub use corelog_runtime::file_system_name;
 #[doc(hidden)]
 pub use corelog_shard::Watchdog;
 #[doc(hidden)]
 pub use data_dir::{durable, quarantine::Quarantine, replace_file, volumes};
 pub use error::any::{Error, Result};
 pub use limits::Limits;
-pub use runtime::Pinning;
-#[doc(hidden)]
-pub use runtime::file_system_name;
 pub use topic::{TopicConfig, TopicUpdate};
 
 pub use bytes::Bytes;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use corelog_format::BATCH_BYTES_MAX;
 use corelog_io::BLOCK;
+use corelog_runtime::{FILE_THREADS_MAX, MemoryLimits};
 use corelog_shard::{ClientLimits, ShardLimits};
 use corelog_storage::SharedLimits;
 
 use crate::groups::GroupLimits;
-use crate::runtime::{FILE_THREADS_MAX, MemoryLimits};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;

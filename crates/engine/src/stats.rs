@@ -4,7 +4,7 @@ pub use crate::api::builder::OpenSummary;
 pub use crate::api::stats::EngineStats;
 pub use crate::lifecycle::progress::OpenProgress;
 pub use crate::observe::{IoStats, Latencies, Latency, Timed};
-pub use crate::runtime::{MemoryUse, PoolPages, SmallBecause};
+pub use corelog_runtime::{MemoryUse, PoolPages, SmallBecause};
 pub use corelog_shard::{ConsumerLag, Scope, ShardStats};
 pub use corelog_storage::{
     Condition, Counts, Event, Figures, IoClass, IoQueueStats, JournalStats, OpenDamage, OpenReport,

@@ -1,7 +1,7 @@
 //! The I/O abstraction between Corelog's logic and the operating system.
 //!
 //! Storage and shard code is written once, against four small traits, and runs unchanged on a real
-//! disk (the engine's runtime) and on the simulated one ([`sim`]):
+//! disk (`corelog-runtime`) and on the simulated one ([`sim`]):
 //!
 //! | trait | stands for |
 //! | --- | --- |
@@ -21,6 +21,7 @@ pub mod contract;
 mod disk;
 mod error;
 mod platform;
+pub mod polling;
 mod prefetch;
 pub mod sim;
 pub mod store;

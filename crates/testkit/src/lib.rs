@@ -10,6 +10,7 @@ mod campaign;
 pub mod fuse;
 mod image;
 pub mod machine;
+pub mod own_dir;
 pub mod process;
 mod seccomp;
 pub mod small_disk;

@@ -34,7 +34,6 @@ pub(crate) const CRATES: &[(&str, &[&str])] = &[
             "groups",
             "jobs",
             "observe",
-            "runtime",
             "catalog",
             "limits",
             "machine",

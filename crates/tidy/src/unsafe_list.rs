@@ -6,7 +6,7 @@ use crate::finding::Finding;
 use crate::source::{Source, begins};
 
 /// Crates whose first lines forbid unsafe code, so that no file below can opt in.
-const FORBIDDEN: &[&str] = &["format", "storage", "shard"];
+const FORBIDDEN: &[&str] = &["format", "storage", "shard", "engine"];
 
 /// The line of the first unsafe code of a file, or of the attribute that lets it in.
 pub(crate) fn first_unsafe(source: &Source) -> Option<usize> {
@@ -103,6 +103,6 @@ mod tests {
             1
         );
         assert_eq!(check("crates/shard/src/lib.rs", "//! (being written)"), 0);
-        assert_eq!(check("crates/engine/src/lib.rs", "mod a;"), 0);
+        assert_eq!(check("crates/runtime/src/lib.rs", "mod a;"), 0);
     }
 }

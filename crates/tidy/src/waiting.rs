@@ -7,10 +7,10 @@ use crate::source::{Source, Token, begins};
 pub(crate) const SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/testkit/src/wait.rs", 1, "the pause between two observations"),
     // Timers or idle time are the subject.
-    ("crates/engine/src/runtime/glommio/interrupt.rs", 1, "the executor must be parked on a timer"),
-    ("crates/engine/src/runtime/ring/tests/mod.rs", 1, "the time limit of an async test"),
-    ("crates/engine/src/runtime/ring/tests/timers.rs", 11, "tests of timers"),
-    ("crates/engine/src/runtime/tests/timers.rs", 4, "tests of timers"),
+    ("crates/runtime/src/glommio/interrupt.rs", 1, "the executor must be parked on a timer"),
+    ("crates/runtime/src/ring/tests/mod.rs", 1, "the time limit of an async test"),
+    ("crates/runtime/src/ring/tests/timers.rs", 11, "tests of timers"),
+    ("crates/runtime/src/tests/timers.rs", 4, "tests of timers"),
     ("crates/engine/tests/real/busy_shard.rs", 1, "a due timer shows a turn of the executor"),
     ("crates/engine/tests/system/idle.rs", 1, "counts what happens in an idle interval"),
     ("crates/tier/tests/tier/procedures/outages.rs", 1, "a grace period passes with no engine"),
@@ -27,7 +27,7 @@ pub(crate) const SLEEPS: &[(&str, usize, &str)] = &[
     ("crates/broker/tests/system/full_disk.rs", 1, "a paced client: a burst bypasses the journal"),
     ("crates/broker/tests/system/cluster/links.rs", 1, "the delay and bandwidth of a link"),
     ("crates/crash/tests/system/hostile/running.rs", 1, "a write that is held for a while"),
-    ("crates/engine/src/runtime/fs/file_threads/tests.rs", 1, "jobs that take a little time"),
+    ("crates/runtime/src/fs/file_threads/tests.rs", 1, "jobs that take a little time"),
     ("crates/engine/tests/real/statistics.rs", 1, "a caller below the sampling rate"),
     ("crates/tier/tests/tier/procedures/gated.rs", 1, "a slow object store"),
     // No check depends on the interval.

@@ -5,9 +5,14 @@ mod syncs;
 
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use corelog_runtime::{
+    DirectIo, Pinning, Polling, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError,
+    SyncMethod,
+};
 use corelog_shard::{ControlError, PartitionId, ShardThread, Shards};
 use corelog_storage::{OnGap, OpenReport};
 
@@ -32,10 +37,6 @@ use crate::lifecycle::tier::{restore, restrictions};
 use crate::limits::{FOREVER, InvalidLimit, Limits};
 use crate::machine::Resources;
 use crate::observe::{Events, Panics, ScaledDefaults, is_clean, ticks};
-use crate::runtime::{
-    DirectIo, Pinning, Polling, PoolPages, Runtime, RuntimeOptions, ShardThreads, StartError,
-    SyncMethod,
-};
 
 /// What a device that is well takes for nothing, a write of 16 MiB behind others included.
 const SLOW_IO: Duration = Duration::from_millis(500);
@@ -486,7 +487,8 @@ impl EngineBuilder {
 
     /// The shard count, and the number of usable CPUs.
     fn count(&self, resources: &Resources) -> Result<(usize, usize), OpenError> {
-        let usable = crate::runtime::usable_cpus(self.cpus.as_deref()).map_err(StartError::Cpus)?;
+        let usable =
+            corelog_runtime::usable_cpus(self.cpus.as_deref()).map_err(StartError::Cpus)?;
         if usable.is_empty() {
             let allowed = "CPUs that the process may use (its affinity, its cpuset)".to_owned();
             let value = self.cpus.iter().flatten().next().copied().unwrap_or(0);
@@ -510,7 +512,7 @@ impl EngineBuilder {
         events: &Events,
     ) -> RuntimeOptions {
         let (watched, panics, told) = (shards.clone(), Arc::clone(panics), events.clone());
-        let doors = Arc::clone(doors);
+        let (doors, io_events, clock_events) = (Arc::clone(doors), events.clone(), events.clone());
         RuntimeOptions {
             runtime: self.runtime,
             data_dir: dir.root().to_owned(),
@@ -520,6 +522,7 @@ impl EngineBuilder {
             polling: self.polling,
             sync_method: self.sync_method,
             direct_io: self.direct_io,
+            probe_fallback: crate::data_dir::probe_fallback,
             io_memory: self.limits.registered_bytes,
             huge_pages: self.huge_pages,
             prefault: self.prefault,
@@ -528,11 +531,15 @@ impl EngineBuilder {
             lease_patience: self.limits.lease_patience.min(FOREVER),
             floor_us,
             previous_run_us: dir.catalog_modified_us(),
+            before_poll: corelog_shard::glance,
             on_panic: Arc::new(move |shard, message| {
                 panics.note(shard, message);
                 told.task_panicked(shard, message);
             }),
-            events: events.clone(),
+            io_observer: Arc::new(move |shard| {
+                Rc::new(crate::observe::Meter::new(shard, io_events.clone()))
+            }),
+            on_clock_jump: Arc::new(move |by_ms| clock_events.clock_jumped(by_ms)),
             // An executor that died cannot answer any more: everyone who waits hears `Closed`.
             on_end: Arc::new(move |shard| {
                 watched.fail_all(shard);

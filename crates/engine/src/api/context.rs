@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_format::Message;
 use corelog_io::{Clock, Platform, Spawn};
+use corelog_runtime::{MemoryUse, RealBytes, RealDisk, RealPlatform};
 use corelog_shard::{
     AppendCall, AppendError, Call, FlushCall, Lend, OffsetError, PartitionId, PollCall,
     WatermarksCall,
@@ -22,7 +23,6 @@ use crate::api::poll::Poll;
 use crate::groups::Member;
 use crate::jobs::guests::Guests;
 use crate::jobs::run::{self, RunError};
-use crate::runtime::{MemoryUse, RealBytes, RealDisk, RealPlatform};
 
 /// Lends a shard's buffers by the runtime's leases.
 #[derive(Clone)]
@@ -224,7 +224,7 @@ impl ShardContext {
 
     /// What the shard's runtime tells.
     pub(crate) fn report(&self) -> ShardReport {
-        let (latencies, io) = self.inner.platform().disk().meter().report();
+        let (latencies, io) = crate::observe::Meter::of(self.inner.platform().disk()).report();
         ShardReport { memory: self.memory(), latencies, io }
     }
 

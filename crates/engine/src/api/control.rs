@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use corelog_runtime::{MemoryUse, Runtime};
 use corelog_shard::{Call, ControlError, PartitionId, Scope, ShardStats, Shards, Unavailable};
 use corelog_storage::{Figures, OpenReport};
 
@@ -15,7 +16,6 @@ use crate::lifecycle::reconcile::Works;
 use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::keeper::Keeper;
 use crate::observe::{Events, IoStats, Latencies, Panics};
-use crate::runtime::{MemoryUse, Runtime};
 
 /// The engine behind its clients.
 pub(crate) struct Control {

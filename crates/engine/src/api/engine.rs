@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Instant;
 
+use corelog_runtime::{ShardEnd, ShardThreads};
 use corelog_shard::{ClientLimits, CloseReport, ControlError, ShardThread, Shards, Unavailable};
 
 use crate::api::builder::{EngineBuilder, OpenSummary};
@@ -18,7 +19,6 @@ use crate::data_dir::lock::DirLock;
 use crate::jobs::guests::{Door, Refused};
 use crate::jobs::run::{self, Answer, RunError};
 use crate::limits::BUSY_WAIT;
-use crate::runtime::{ShardEnd, ShardThreads};
 
 /// An open storage engine. Its shard threads run until it is closed.
 ///

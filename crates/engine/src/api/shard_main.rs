@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use corelog_io::store::ObjectStore;
 use corelog_io::{Platform, Spawn};
+use corelog_runtime::{RealPlatform, SCHEDULER, ShardMain};
 use corelog_shard::{Seat, Shard, ShardThread};
 use corelog_storage::{CoordinatorSlot, Ownership, TierConfig};
 
 use crate::api::context::{Lender, ShardContext};
 use crate::jobs::guests::{Door, Guests};
 use crate::limits::Limits;
-use crate::observe::{Panics, Watcher};
-use crate::runtime::{RealPlatform, SCHEDULER, ShardMain};
+use crate::observe::{Meter, Panics, Watcher};
 
 /// What kind of partitions the shards have.
 #[derive(Clone, Default)]
@@ -60,7 +60,7 @@ async fn live(
     let _closed = CloseDoor { doors: Arc::clone(&doors), index };
     let lender = Lender { disk: platform.disk().clone() };
     let spawn = platform.spawn().clone();
-    let watcher = Rc::new(Watcher::new(Rc::clone(platform.disk().meter()), panics));
+    let watcher = Rc::new(Watcher::new(Meter::of(platform.disk()), panics));
     let anticipates = platform.anticipates;
     let shard = Shard::observed(seat, platform, lender, limits.shared(), watcher);
     if anticipates {

@@ -1,11 +1,11 @@
 //! A snapshot of the statistics of a whole engine.
 
+use corelog_runtime::{MemoryUse, Runtime};
 use corelog_shard::ShardStats;
 
 use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::keeper::TierStatus;
 use crate::observe::{IoStats, Latencies};
-use crate::runtime::{MemoryUse, Runtime};
 
 /// Counters of an engine.
 #[derive(Debug, Clone)]

@@ -29,6 +29,7 @@ use corelog_shard::PartitionId;
 use corelog_storage::MANIFEST_FILE;
 
 pub(crate) const CATALOG_FILE: &str = "catalog.redb";
+const LOCK_FILE: &str = "LOCK";
 
 /// What a partition's directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +66,7 @@ impl DataDir {
     }
 
     pub(crate) fn lock(&self) -> PathBuf {
-        self.root.join("LOCK")
+        self.root.join(LOCK_FILE)
     }
 
     pub(crate) fn clock(&self) -> PathBuf {
@@ -173,6 +174,12 @@ pub(crate) fn is_read_only(root: &Path) -> bool {
     let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
     let opened = File::options().write(true).custom_flags(flags).open(root.join(CATALOG_FILE));
     opened.is_err_and(|error| error.kind() == io::ErrorKind::ReadOnlyFilesystem)
+}
+
+/// The existing file with which to probe for O_DIRECT if `root` is full or read-only. A read-only
+/// directory may have no lock file.
+pub(crate) fn probe_fallback(root: &Path, error: &io::Error) -> Option<&'static str> {
+    if is_full(error) { Some(LOCK_FILE) } else { is_read_only(root).then_some(CATALOG_FILE) }
 }
 
 /// The first `max` bytes of a regular file; empty if it does not exist.

@@ -1,12 +1,12 @@
 //! Why an engine did not open.
 
 use corelog_io::IoError;
+use corelog_runtime::StartError;
 
 use crate::catalog::CatalogError;
 use crate::data_dir::clock_record::ClockError;
 use crate::data_dir::lock::LockError;
 use crate::limits::InvalidLimit;
-use crate::runtime::StartError;
 
 /// Why an engine failed to open. Nothing is left running, and the failure loses no data.
 #[derive(Debug, thiserror::Error)]

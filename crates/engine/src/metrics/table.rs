@@ -1,6 +1,7 @@
 //! Every metric: its name, kind, unit and text, and where its value comes from.
 
 use ::metrics::{KeyName, Recorder, Unit};
+use corelog_runtime::MemoryUse;
 use corelog_shard::ShardStats;
 use corelog_storage::{Counts, IoQueueStats, JournalStats, PartitionStats, TierStats};
 
@@ -8,7 +9,6 @@ use crate::api::stats::EngineStats;
 use crate::lifecycle::scrub_record::ScrubStatus;
 use crate::lifecycle::tier::keeper::TierStatus;
 use crate::observe::{IoStats, Timed};
-use crate::runtime::MemoryUse;
 
 /// What a value does over time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

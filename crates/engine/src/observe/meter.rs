@@ -1,12 +1,14 @@
 //! One shard's times, and its file operations that are under way: those that take long are told, and
 //! those that never end, too.
 
+use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_io::IoOp;
+use corelog_runtime::{IoObserver, RealDisk};
 
 use super::{Events, Latencies, Timed, ticks};
 
@@ -35,9 +37,6 @@ pub(crate) struct Meter {
     under_way: RefCell<UnderWay>,
     slow: Cell<u64>,
     errors: Cell<u64>,
-    /// Somebody looks for operations that hang.
-    pub(crate) watched: Cell<bool>,
-    over: Cell<bool>,
 }
 
 /// Operations by number; numbers are given again.
@@ -56,12 +55,6 @@ struct Begun {
     hangs: bool,
 }
 
-/// An operation under way; ends when dropped.
-pub(crate) struct Operation {
-    meter: Rc<Meter>,
-    number: usize,
-}
-
 impl Meter {
     pub(crate) fn new(shard: usize, events: Events) -> Meter {
         Meter {
@@ -71,9 +64,13 @@ impl Meter {
             under_way: RefCell::default(),
             slow: Cell::new(0),
             errors: Cell::new(0),
-            watched: Cell::new(false),
-            over: Cell::new(false),
         }
+    }
+
+    /// The meter that observes `disk`.
+    pub(crate) fn of(disk: &RealDisk) -> Rc<Meter> {
+        let observer: Rc<dyn Any> = disk.observer().clone();
+        observer.downcast().expect("the engine gives every shard a meter")
     }
 
     pub(crate) fn shard(&self) -> usize {
@@ -86,71 +83,6 @@ impl Meter {
 
     pub(crate) fn took(&self, what: Timed, ns: u64) {
         self.latencies.borrow_mut().record(what, ns);
-    }
-
-    /// An operation begins.
-    pub(crate) fn begin(
-        self: &Rc<Self>,
-        op: IoOp,
-        path: &Rc<Path>,
-        position: Option<u64>,
-    ) -> Operation {
-        let begun = Begun { at_ns: ticks(), op, path: Rc::clone(path), position, hangs: false };
-        let under_way = &mut *self.under_way.borrow_mut();
-        let number = match under_way.free.pop() {
-            Some(number) => {
-                under_way.all[number] = Some(begun);
-                number
-            }
-            None => {
-                under_way.all.push(Some(begun));
-                under_way.all.len() - 1
-            }
-        };
-        Operation { meter: Rc::clone(self), number }
-    }
-
-    fn end(&self, number: usize) {
-        let begun = {
-            let under_way = &mut *self.under_way.borrow_mut();
-            under_way.free.push(number);
-            under_way.all[number].take().expect("it ends once")
-        };
-        let ns = ticks().saturating_sub(begun.at_ns);
-        self.took(Timed::of_io(begun.op), ns);
-        let took = Duration::from_nanos(ns);
-        if took >= self.events.slow_io() {
-            self.slow.set(self.slow.get() + 1);
-            let Begun { op, path, position, hangs, .. } = begun;
-            self.events.io_slow(self.shard, op, &path, position, took, hangs);
-        }
-    }
-
-    /// The shard has ended: nobody looks any more.
-    pub(crate) fn leave(&self) {
-        self.over.set(true);
-    }
-
-    pub(crate) fn is_over(&self) -> bool {
-        self.over.get()
-    }
-
-    /// How long to wait between two looks.
-    pub(crate) fn look_every(&self) -> Duration {
-        self.events.slow_io().max(Duration::from_millis(10))
-    }
-
-    /// Tells of the operations that hang, each once. True where any is under way.
-    pub(crate) fn look(&self) -> bool {
-        let (now, limit) = (ticks(), self.events.slow_io() * HANGS);
-        let mut place = 0;
-        // Nothing is held while an event is told.
-        while let Some(begun) = self.next_hanging(&mut place, now, limit) {
-            let (op, path, position, since) = begun;
-            self.events.io_hangs(self.shard, op, &path, position, since);
-        }
-        let under_way = self.under_way.borrow();
-        under_way.all.len() > under_way.free.len()
     }
 
     /// The next one from `place` on that hangs, and for how long it does.
@@ -186,23 +118,59 @@ impl Meter {
     }
 }
 
-impl Operation {
-    /// Ends it; it may have `failed`.
-    pub(crate) fn ended(self, failed: bool) {
-        if failed {
-            self.meter.errors.set(self.meter.errors.get() + 1);
+impl IoObserver for Meter {
+    fn begin(&self, op: IoOp, path: &Rc<Path>, position: Option<u64>) -> usize {
+        let begun = Begun { at_ns: ticks(), op, path: Rc::clone(path), position, hangs: false };
+        let under_way = &mut *self.under_way.borrow_mut();
+        match under_way.free.pop() {
+            Some(number) => {
+                under_way.all[number] = Some(begun);
+                number
+            }
+            None => {
+                under_way.all.push(Some(begun));
+                under_way.all.len() - 1
+            }
         }
     }
-}
 
-impl Drop for Operation {
-    fn drop(&mut self) {
-        self.meter.end(self.number);
+    fn end(&self, number: usize, failed: bool) {
+        self.errors.set(self.errors.get() + u64::from(failed));
+        let begun = {
+            let under_way = &mut *self.under_way.borrow_mut();
+            under_way.free.push(number);
+            under_way.all[number].take().expect("it ends once")
+        };
+        let ns = ticks().saturating_sub(begun.at_ns);
+        self.took(Timed::of_io(begun.op), ns);
+        let took = Duration::from_nanos(ns);
+        if took >= self.events.slow_io() {
+            self.slow.set(self.slow.get() + 1);
+            let Begun { op, path, position, hangs, .. } = begun;
+            self.events.io_slow(self.shard, op, &path, position, took, hangs);
+        }
+    }
+
+    fn check_interval(&self) -> Duration {
+        self.events.slow_io().max(Duration::from_millis(10))
+    }
+
+    fn report_hangs(&self) -> bool {
+        let (now, limit) = (ticks(), self.events.slow_io() * HANGS);
+        let mut place = 0;
+        // Nothing is held while an event is told.
+        while let Some(begun) = self.next_hanging(&mut place, now, limit) {
+            let (op, path, position, since) = begun;
+            self.events.io_hangs(self.shard, op, &path, position, since);
+        }
+        let under_way = self.under_way.borrow();
+        under_way.all.len() > under_way.free.len()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use corelog_runtime::Operation;
     use corelog_testkit::wait::until;
 
     use super::*;
@@ -214,13 +182,15 @@ mod tests {
     #[test]
     fn operations_are_timed_by_their_kind_and_counted_while_they_last() {
         let (meter, path) = meter(Duration::from_secs(3600));
-        let (read, write) =
-            (meter.begin(IoOp::Read, &path, Some(0)), meter.begin(IoOp::Write, &path, None));
+        let (read, write) = (
+            Operation::begin(meter.clone(), IoOp::Read, &path, Some(0)),
+            Operation::begin(meter.clone(), IoOp::Write, &path, None),
+        );
         assert_eq!(meter.report().1.under_way, 2);
-        assert!(meter.look());
+        assert!(meter.report_hangs());
         drop(read);
-        write.ended(true);
-        meter.begin(IoOp::Rename, &path, None).ended(false);
+        write.end(true);
+        Operation::begin(meter.clone(), IoOp::Rename, &path, None).end(false);
         let (latencies, stats) = meter.report();
         assert_eq!(stats, IoStats { errors: 1, ..IoStats::default() });
         for (what, count) in [
@@ -231,15 +201,15 @@ mod tests {
         ] {
             assert_eq!(latencies[what].count(), count, "{what:?}");
         }
-        assert!(!meter.look());
+        assert!(!meter.report_hangs());
     }
 
     #[test]
     fn what_hangs_is_told_once_and_counted_as_slow_when_it_ends() {
         let (meter, path) = meter(Duration::from_micros(100));
-        let hangs = meter.begin(IoOp::Sync, &path, None);
+        let hangs = Operation::begin(meter.clone(), IoOp::Sync, &path, None);
         let look = || {
-            assert!(meter.look());
+            assert!(meter.report_hangs());
             meter.report().1
         };
         until("the operation hangs", look, |stats| stats.hanging > 0);

@@ -16,25 +16,15 @@ mod meter;
 mod panics;
 mod watcher;
 
-use std::sync::LazyLock;
-use std::time::Instant;
-
 use corelog_storage::OpenReport;
 
+pub(crate) use corelog_runtime::ticks;
 pub(crate) use events::{Events, ScaledDefaults};
 pub use latency::{Latencies, Latency, Timed};
 pub use meter::IoStats;
-pub(crate) use meter::{Meter, Operation};
+pub(crate) use meter::Meter;
 pub(crate) use panics::Panics;
 pub(crate) use watcher::Watcher;
-
-/// Nanoseconds since this process first asked. Some 25 ns; no system call where the kernel's clock is
-/// the processor's.
-pub(crate) fn ticks() -> u64 {
-    static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    // One more, as 0 stands for "not timed".
-    u64::try_from(BEGIN.elapsed().as_nanos()).unwrap_or(u64::MAX).saturating_add(1)
-}
 
 /// As a clean close leaves it. One that had to be created was lost: partitions are created when their
 /// topic is.

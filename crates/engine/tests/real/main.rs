@@ -32,7 +32,6 @@ mod manual;
 mod messages;
 mod operators;
 mod order;
-mod own_dir;
 mod panics;
 mod processes;
 mod protocol;

@@ -16,7 +16,7 @@ use corelog::{
 use corelog_format::{BATCH_HEADER_LEN, BatchHeader};
 use corelog_testkit::wait::until;
 
-use crate::{chosen, own_dir};
+use crate::chosen;
 
 /// The partition that most tests use.
 pub(crate) const P: PartitionId = PartitionId::new(0, 0, 0);
@@ -26,7 +26,7 @@ const ORIGIN_US: u64 = 1_700_000_000_000_000;
 /// A directory of the test's own, still to be made, on the file system of the build.
 pub(crate) fn fresh_dir(name: &str) -> PathBuf {
     let base = Path::new(env!("CARGO_TARGET_TMPDIR")).join("engine");
-    let dir = own_dir::of_this_run(&base).join(name);
+    let dir = corelog_testkit::own_dir::of_this_run(&base).join(name);
     assert!(!dir.exists(), "two tests share the name {name}");
     dir
 }

@@ -8,8 +8,6 @@ mod full_disk;
 mod idle;
 mod mounts;
 mod no_direct_io;
-#[path = "../real/own_dir.rs"]
-mod own_dir;
 mod space;
 #[expect(dead_code, reason = "shared with the default tier")]
 #[path = "../real/support.rs"]

@@ -1,6 +1,6 @@
-//! The engine's lock-free stacks: returned leases and tasks that other threads woke.
+//! The runtime's lock-free stacks: returned leases and tasks that other threads woke.
 //!
-//! The engine's dependencies do not compile with `--cfg loom`. `scripts/loom.sh` therefore extracts
+//! The runtime's dependencies do not compile with `--cfg loom`. `scripts/loom.sh` therefore extracts
 //! its modules `lease` and `remote`, and this file stands in for what they import.
 #![allow(dead_code, unused_unsafe, reason = "the models use parts of the modules, with safe mocks")]
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use corelog_runtime::SyncMethod;
+
 use super::EngineBuilder;
 use crate::limits::FOREVER;
-use crate::runtime::SyncMethod;
 
 impl EngineBuilder {
     /// The default of [`sync_interval`](Self::sync_interval).

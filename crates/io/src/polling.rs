@@ -1,0 +1,166 @@
+//! Decides how long a thread polls before it sleeps. Callers, shards and the ring executor all ask here.
+//!
+//! A thread yields its CPU while it polls, because the kernel may need it to complete the I/O. Each thread
+//! keeps an account of the time that polling has saved and lost, and stops for a while when it has
+//! lost more: on a slow device, between rare requests, or on a CPU that another thread wants.
+//!
+//! Only the shard polls for the disk. A caller that also did so would double the CPU time of a durable
+//! append, so its account is charged for all the time that it polls.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+/// How long either side polls for a response, and how long the shard then polls for the next request.
+const RESPONSE_NS: u64 = 400_000;
+const REQUEST_NS: u64 = 50_000;
+/// The time between two yields.
+const SPIN_NS: u64 = 2_000;
+/// The assumed cost of a sleep and a wake-up.
+const SAVED_NS: i64 = 30_000;
+/// A longer pause between two checks means that another thread has had the CPU.
+const PREEMPTED_NS: u64 = 200_000;
+/// The credit with which a thread tries polling, and the most that it can save up.
+const TRIAL_NS: i64 = 300_000;
+const CREDIT_MAX_NS: i64 = 10_000_000;
+/// How long a thread does not poll after its credit is used up. This doubles with every failed trial.
+const PAUSE_MIN_NS: u64 = 8_000_000;
+const PAUSE_MAX_NS: u64 = 2_000_000_000;
+/// A pause is at least this many times as long as the overdraft.
+const PAUSE_PER_DEBT: u64 = 100;
+
+thread_local! {
+    static ACCOUNT: Cell<Account> = const { Cell::new(Account::NEW) };
+}
+
+#[derive(Clone, Copy)]
+struct Account {
+    credit_ns: i64,
+    paused_until_ns: u64,
+    next_pause_ns: u64,
+}
+
+impl Account {
+    const NEW: Account =
+        Account { credit_ns: TRIAL_NS, paused_until_ns: 0, next_pause_ns: PAUSE_MIN_NS };
+
+    fn after(self, gain_ns: i64, now_ns: u64) -> Account {
+        match self.credit_ns.saturating_add(gain_ns) {
+            debt_ns @ ..=0 => Account {
+                credit_ns: TRIAL_NS,
+                paused_until_ns: now_ns
+                    + debt_ns
+                        .unsigned_abs()
+                        .saturating_mul(PAUSE_PER_DEBT)
+                        .clamp(self.next_pause_ns, PAUSE_MAX_NS),
+                next_pause_ns: (2 * self.next_pause_ns).min(PAUSE_MAX_NS),
+            },
+            CREDIT_MAX_NS.. => Account { credit_ns: CREDIT_MAX_NS, ..Account::NEW },
+            credit_ns => Account { credit_ns, ..self },
+        }
+    }
+}
+
+/// The calls to the operating system that polling needs. Each applies to the calling thread.
+#[derive(Debug, Clone, Copy)]
+pub struct Scheduler {
+    /// A monotonic clock, in nanoseconds.
+    pub ticks: fn() -> u64,
+    /// Offers the CPU to other threads.
+    pub yield_cpu: fn(),
+    /// The number of the current CPU.
+    pub cpu: fn() -> usize,
+}
+
+/// What a thread polls for.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub enum Expected {
+    /// The completion of a lone request or I/O operation.
+    Response,
+    /// The request that often follows a response.
+    Request,
+    /// Any work. The user has chosen to poll this long, whether or not it pays.
+    Anything(Duration),
+}
+
+impl Scheduler {
+    /// Polls until `is_done`. Returns false if it is better to sleep.
+    pub fn poll(&self, expected: Expected, is_done: impl Fn() -> bool) -> bool {
+        self.begin(expected).is_some_and(|wait| wait.finish(is_done))
+    }
+
+    /// Begins a period of polling, unless this thread is pausing.
+    pub fn begin(&self, expected: Expected) -> Option<Wait<'_>> {
+        let (limit_ns, is_forced) = match expected {
+            Expected::Response => (RESPONSE_NS, false),
+            Expected::Request => (REQUEST_NS, false),
+            Expected::Anything(time) => (time.as_nanos().try_into().unwrap_or(u64::MAX), true),
+        };
+        let now_ns = (self.ticks)();
+        let wait = Wait {
+            scheduler: self,
+            limit_ns,
+            is_forced,
+            is_charged: false,
+            began_ns: now_ns,
+            checked_ns: now_ns,
+        };
+        (is_forced || now_ns >= ACCOUNT.get().paused_until_ns).then_some(wait)
+    }
+}
+
+/// One period of polling.
+pub struct Wait<'a> {
+    scheduler: &'a Scheduler,
+    limit_ns: u64,
+    /// It neither yields nor counts towards the account.
+    is_forced: bool,
+    /// It pays off only if it is shorter than a sleep and a wake-up.
+    is_charged: bool,
+    began_ns: u64,
+    checked_ns: u64,
+}
+
+impl Wait<'_> {
+    /// Charges the thread's account for all the time that this wait takes.
+    pub fn charged(self) -> Self {
+        Wait { is_charged: true, ..self }
+    }
+
+    /// Polls until the wait is over, and returns whether it has paid off.
+    pub fn finish(mut self, is_done: impl Fn() -> bool) -> bool {
+        loop {
+            if let Some(has_paid) = self.step(&is_done) {
+                return has_paid;
+            }
+        }
+    }
+
+    /// Polls for a moment and yields the CPU. If the wait is over, returns whether it has paid off.
+    pub fn step(&mut self, is_done: impl Fn() -> bool) -> Option<bool> {
+        let mut yield_ns = None;
+        loop {
+            let now_ns = (self.scheduler.ticks)();
+            let pause_ns = now_ns.saturating_sub(std::mem::replace(&mut self.checked_ns, now_ns));
+            let polled_ns = now_ns.saturating_sub(self.began_ns);
+            let gain_ns = if pause_ns > PREEMPTED_NS && !self.is_forced {
+                -(pause_ns as i64)
+            } else if is_done() {
+                if self.is_charged { SAVED_NS - polled_ns as i64 } else { SAVED_NS }
+            } else if polled_ns >= self.limit_ns {
+                // This cost CPU time, but delayed nothing.
+                -(self.limit_ns as i64 / 4)
+            } else if self.is_forced || now_ns < *yield_ns.get_or_insert(now_ns + SPIN_NS) {
+                std::hint::spin_loop();
+                continue;
+            } else {
+                (self.scheduler.yield_cpu)();
+                return None;
+            };
+            if !self.is_forced {
+                ACCOUNT.set(ACCOUNT.get().after(gain_ns, now_ns));
+            }
+            return Some(gain_ns > 0);
+        }
+    }
+}

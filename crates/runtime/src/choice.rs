@@ -1,0 +1,124 @@
+//! The runtimes, and the automatic choice between them.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::OnceLock;
+
+use super::executor::uring::{self, UringError};
+
+/// Why [`Runtime::best_available`] has fallen back, once it has.
+static FALLBACK_NOTICE: OnceLock<String> = OnceLock::new();
+
+/// Runs the tasks, timers and file I/O of an engine's shards. Select it with
+/// `EngineBuilder::runtime`.
+///
+/// All runtimes give the same guarantees and write the same files, so the choice may change between
+/// runs. An engine never replaces the selected runtime: if that is unavailable, opening fails with
+/// `OpenError::Start`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Runtime {
+    /// The glommio executor. Code on a shard may use glommio directly, for example its sockets.
+    /// Needs io_uring and Linux 5.8.
+    #[default]
+    Glommio,
+    /// Corelog's own executor, with one io_uring per shard and fewer system calls per operation. Code
+    /// on a shard may use `ShardContext` and runtime-independent futures, but
+    /// not glommio. Needs io_uring and Linux 5.13.
+    Ring,
+    /// The executor of [`Runtime::Ring`] without io_uring: it uses epoll, and up to 32 I/O threads per
+    /// shard and disk. Each file operation costs two more thread switches.
+    Epoll,
+}
+
+/// The string is not the name of a [`Runtime`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown runtime {word:?}: choose glommio, ring or epoll")]
+pub struct UnknownRuntime {
+    word: String,
+}
+
+impl Runtime {
+    /// The runtimes that use io_uring.
+    pub const ALL: [Runtime; 2] = [Runtime::Glommio, Runtime::Ring];
+
+    pub(crate) const EVERY: [Runtime; 3] = [Runtime::Glommio, Runtime::Ring, Runtime::Epoll];
+
+    /// The fastest runtime that works here: [`Runtime::Ring`], [`Runtime::Glommio`] if the kernel is
+    /// too old for that, or [`Runtime::Epoll`] if io_uring is denied or missing.
+    ///
+    /// A shortage of memory or descriptors causes no fallback; opening the engine reports it.
+    pub fn best_available() -> Runtime {
+        Runtime::best_of(uring::check)
+    }
+
+    fn best_of(check: impl Fn(Runtime) -> Result<(), UringError>) -> Runtime {
+        let Some(why) = check(Runtime::Ring).err().and_then(|error| error.unavailability()) else {
+            return Runtime::Ring;
+        };
+        if check(Runtime::Glommio).is_ok() {
+            return Runtime::Glommio;
+        }
+        FALLBACK_NOTICE.get_or_init(|| {
+            format!(
+                "using the epoll runtime, which gives the same guarantees but needs more CPU and \
+                 adds tens of microseconds to each disk operation. io_uring is unavailable because \
+                 {why}"
+            )
+        });
+        Runtime::Epoll
+    }
+
+    /// If [`Runtime::best_available`] has fallen back to this runtime: what that costs, and how to
+    /// allow io_uring. The first engine to open logs it as the event `runtime_fallback`.
+    pub fn fallback_notice(self) -> Option<&'static str> {
+        FALLBACK_NOTICE.get().filter(|_| self == Runtime::Epoll).map(String::as_str)
+    }
+
+    /// The lower-case name that command lines and results use.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Runtime::Glommio => "glommio",
+            Runtime::Ring => "ring",
+            Runtime::Epoll => "epoll",
+        }
+    }
+}
+
+impl fmt::Display for Runtime {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+impl FromStr for Runtime {
+    type Err = UnknownRuntime;
+
+    fn from_str(word: &str) -> Result<Runtime, UnknownRuntime> {
+        let named = Runtime::EVERY.into_iter().find(|runtime| runtime.name() == word);
+        named.ok_or_else(|| UnknownRuntime { word: word.to_owned() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_old_kernel_gets_the_runtime_that_it_can_drive() {
+        let old = |runtime| Err(UringError::Missing { runtime, operations: vec!["POLL_ADD"] });
+        let before_ring = |runtime| if runtime == Runtime::Ring { old(runtime) } else { Ok(()) };
+        assert_eq!(Runtime::best_of(before_ring), Runtime::Glommio);
+        assert_eq!(Runtime::best_of(old), Runtime::Epoll);
+        assert_eq!(Runtime::best_of(|_| Err(UringError::Memlock { limit: 0 })), Runtime::Ring);
+    }
+
+    #[test]
+    fn names_go_there_and_back() {
+        for runtime in Runtime::EVERY {
+            assert_eq!(runtime.to_string().parse(), Ok(runtime));
+        }
+        let unknown = "tokio".parse::<Runtime>().unwrap_err().to_string();
+        assert_eq!(unknown, "unknown runtime \"tokio\": choose glommio, ring or epoll");
+    }
+}

@@ -1,0 +1,68 @@
+//! Where a thread and its io_uring workers may run, and how many workers it may have.
+#![allow(unsafe_code, reason = "the kernel's CPU mask is a C struct that only its bytes describe")]
+
+use std::io;
+
+use io_uring::IoUring;
+use rustix::thread::CpuSet;
+
+/// Each sync in flight occupies a worker, and syncs that wait together share one flush of the device. The
+/// kernel's own limit is at most the size of the thread's first ring.
+const WORKERS: u32 = 64;
+
+/// The CPUs this thread is allowed, in order.
+pub(crate) fn allowed() -> io::Result<Vec<usize>> {
+    let set = rustix::thread::sched_getaffinity(None)?;
+    Ok((0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu)).collect())
+}
+
+/// The set of `cpus`, which come from [`allowed`].
+pub(crate) fn set_of(cpus: &[usize]) -> CpuSet {
+    let mut set = CpuSet::new();
+    cpus.iter().for_each(|cpu| set.set(*cpu));
+    set
+}
+
+/// Keeps the calling thread on `cpu`.
+pub(crate) fn pin_to(cpu: usize) -> io::Result<()> {
+    let mut set = CpuSet::new();
+    if cpu >= CpuSet::MAX_CPU {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    set.set(cpu);
+    Ok(rustix::thread::sched_setaffinity(None, &set)?)
+}
+
+/// Sets the number of io-wq workers of the calling thread, and keeps them on `cpus` if any are named. The
+/// kernel keeps both by thread, not by ring: a small ring that is gone again sets them for the executor's.
+pub(crate) fn prepare_workers(cpus: &[usize]) -> io::Result<()> {
+    let ring = IoUring::new(WORKERS)?;
+    // Before Linux 5.15 this is refused, and the limit is also at most four per CPU.
+    let _ = ring.submitter().register_iowq_max_workers(&mut [WORKERS, 0]);
+    if cpus.is_empty() {
+        return Ok(());
+    }
+    // SAFETY: `cpu_set_t` is an array of integers; all zeros is its empty set.
+    let mut set: libc::cpu_set_t = unsafe { std::mem::zeroed() };
+    for cpu in cpus.iter().filter(|cpu| **cpu < CpuSet::MAX_CPU) {
+        // SAFETY: the number was checked against the size of the set.
+        unsafe { libc::CPU_SET(*cpu, &mut set) };
+    }
+    ring.submitter().register_iowq_aff(&set)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_ring_of_the_thread_has_all_workers() {
+        let limits = std::thread::spawn(|| {
+            prepare_workers(&allowed().unwrap()).unwrap();
+            let mut limits = [0, 0];
+            IoUring::new(256).unwrap().submitter().register_iowq_max_workers(&mut limits).unwrap();
+            limits
+        });
+        assert_eq!(limits.join().unwrap()[0], WORKERS);
+    }
+}

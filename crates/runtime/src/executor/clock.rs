@@ -1,0 +1,175 @@
+//! A shard's clock: wall time, its jumps, and the executor's timers.
+
+use std::cell::Cell;
+use std::future::Future;
+use std::rc::Rc;
+use std::sync::{Arc, LazyLock};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use corelog_io::Clock;
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::choice::Runtime;
+
+/// Wall time that gains or loses more than this against the time since boot has jumped.
+const JUMP_US: u64 = 1_000_000;
+/// Retention ignores a forward jump until it has lasted this long.
+const SETTLE_US: u64 = 30_000_000;
+/// Nothing expires this soon after a boot, when time synchronisation may not have set the clock yet.
+const BOOT_US: u64 = 60_000_000;
+/// A clock that starts further than this ahead of the previous run is treated as having jumped.
+const DOWNTIME_US: u64 = 600_000_000;
+
+/// The clock of a shard.
+#[derive(Clone)]
+pub struct RealClock {
+    runtime: Runtime,
+    floor_us: u64,
+    last: Rc<Cell<Reading>>,
+    on_jump: Arc<dyn Fn(i64) + Send + Sync>,
+}
+
+/// One comparison of the wall clock with the time since boot, in microseconds.
+#[derive(Debug, Clone, Copy)]
+struct Reading {
+    wall: u64,
+    boot: u64,
+    /// Wall time without recent forward jumps.
+    settled: u64,
+    /// The time since boot from which the wall clock is trusted again.
+    trusted_from: u64,
+}
+
+impl Reading {
+    fn first(wall: u64, boot: u64) -> Reading {
+        Reading { wall, boot, settled: wall, trusted_from: boot }
+    }
+
+    /// This first reading, given a wall time from the previous run.
+    fn after_run(self, previous: Option<u64>) -> Reading {
+        match previous.filter(|previous| self.wall.saturating_sub(*previous) > DOWNTIME_US) {
+            Some(settled) => Reading { settled, trusted_from: self.boot + SETTLE_US, ..self },
+            None => self,
+        }
+    }
+
+    fn for_retention(self) -> u64 {
+        if self.boot < BOOT_US { 0 } else { self.settled }
+    }
+
+    /// The next reading, and the size of the jump between the two.
+    fn next(self, wall: u64, boot: u64) -> (Reading, Option<i64>) {
+        let elapsed = boot.saturating_sub(self.boot);
+        let drift = wall.wrapping_sub(self.wall).wrapping_sub(elapsed).cast_signed();
+        let jump = (drift.unsigned_abs() > JUMP_US).then_some(drift);
+        let trusted_from = jump.map_or(self.trusted_from, |_| boot + SETTLE_US);
+        let settled = match boot >= trusted_from {
+            true => wall,
+            false => wall.min(self.settled.saturating_add(elapsed)),
+        };
+        (Reading { wall, boot, settled, trusted_from }, jump)
+    }
+}
+
+impl RealClock {
+    /// A clock that shows at least `floor_us`. `previous_run_us` is a wall time from the previous run.
+    pub(crate) fn new(
+        runtime: Runtime,
+        floor_us: u64,
+        previous_run_us: Option<u64>,
+        on_jump: Arc<dyn Fn(i64) + Send + Sync>,
+    ) -> Self {
+        let last =
+            Rc::new(Cell::new(Reading::first(wall_us(), boot_us()).after_run(previous_run_us)));
+        RealClock { runtime, floor_us, last, on_jump }
+    }
+
+    fn compare(&self, wall: u64) -> Reading {
+        let (reading, jump) = self.last.get().next(wall, boot_us());
+        self.last.set(reading);
+        if let Some(by_us) = jump {
+            (self.on_jump)(by_us / 1000);
+        }
+        reading
+    }
+}
+
+impl Clock for RealClock {
+    fn now_us(&self) -> u64 {
+        let wall = wall_us();
+        if wall.abs_diff(self.last.get().wall) > JUMP_US {
+            self.compare(wall);
+        }
+        wall.max(self.floor_us)
+    }
+
+    fn monotonic_us(&self) -> u64 {
+        ticks() / 1_000
+    }
+
+    fn settled_us(&self) -> u64 {
+        self.compare(wall_us()).for_retention()
+    }
+
+    /// No limit: a partition's own log keeps its timestamps from going back.
+    fn ceiling_us(&self) -> u64 {
+        u64::MAX
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
+        self.runtime.sleep(duration)
+    }
+}
+
+/// Nanoseconds since the first call in this process, plus one, because 0 means "not timed". A call
+/// takes about 25 ns, and needs no system call if the kernel uses the processor's clock.
+pub fn ticks() -> u64 {
+    static BEGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
+    u64::try_from(BEGIN.elapsed().as_nanos()).unwrap_or(u64::MAX).saturating_add(1)
+}
+
+fn wall_us() -> u64 {
+    // Before 1970 the clock is plainly wrong; stamping raises it to the last timestamp.
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// Includes suspended time, which is no jump.
+fn boot_us() -> u64 {
+    let time = clock_gettime(ClockId::Boottime);
+    (time.tv_sec * 1_000_000 + time.tv_nsec / 1000).cast_unsigned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nothing_expires_right_after_a_boot() {
+        let (now, year) = (1 << 50, 1 << 45);
+        let wrong = Reading::first(now + year, 5_000_000);
+        assert_eq!(wrong.for_retention(), 0);
+        assert_eq!(wrong.next(now, BOOT_US).0.for_retention(), now);
+    }
+
+    #[test]
+    fn a_forward_jump_counts_for_retention_only_once_it_has_lasted() {
+        const S: u64 = 1_000_000;
+        let mut reading = Reading::first(1000 * S, 0);
+        // Seconds since boot, wall time, settled time, jump.
+        for (boot, wall, settled, jump) in [
+            (5, 1005, 1005, None),
+            (6, 9006, 1006, Some(8000)),
+            (9, 9009, 1009, None),
+            (10, 1010, 1010, Some(-8000)),
+            (100, 9100, 1100, Some(8000)),
+            (129, 9129, 1129, None),
+            (130, 9130, 9130, None),
+            (131, 500, 500, Some(-8631)),
+        ] {
+            let (next, seen) = reading.next(wall * S, boot * S);
+            assert_eq!((next.settled / S, seen.map(|us| us / 1_000_000)), (settled, jump));
+            reading = next;
+        }
+    }
+}

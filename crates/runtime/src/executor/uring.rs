@@ -1,0 +1,246 @@
+//! The start-up probe of io_uring: a clear refusal, before glommio can panic or exit the process.
+
+use std::fs;
+use std::io;
+
+use io_uring::{IoUring, Probe, opcode};
+use rustix::process::{Resource, getrlimit};
+
+use crate::choice::Runtime;
+
+/// Locked memory that glommio asks for before it starts, whatever it then uses.
+const MEMLOCK_MIN: u64 = 512 * 1024;
+
+/// The io_uring operations that the default runtime requires, by opcode and kernel name. Opening
+/// fails if one is missing, because glommio 0.9 would exit the process.
+pub const URING_OPERATIONS: [(u8, &str); 23] = [
+    (opcode::Nop::CODE, "NOP"),
+    (opcode::Readv::CODE, "READV"),
+    (opcode::Writev::CODE, "WRITEV"),
+    (opcode::Fsync::CODE, "FSYNC"),
+    (opcode::ReadFixed::CODE, "READ_FIXED"),
+    (opcode::WriteFixed::CODE, "WRITE_FIXED"),
+    (opcode::PollAdd::CODE, "POLL_ADD"),
+    (opcode::PollRemove::CODE, "POLL_REMOVE"),
+    (opcode::SendMsg::CODE, "SENDMSG"),
+    (opcode::RecvMsg::CODE, "RECVMSG"),
+    (opcode::Timeout::CODE, "TIMEOUT"),
+    (opcode::TimeoutRemove::CODE, "TIMEOUT_REMOVE"),
+    (opcode::Accept::CODE, "ACCEPT"),
+    (opcode::LinkTimeout::CODE, "LINK_TIMEOUT"),
+    (opcode::Connect::CODE, "CONNECT"),
+    (opcode::Fallocate::CODE, "FALLOCATE"),
+    (opcode::OpenAt::CODE, "OPENAT"),
+    (opcode::Close::CODE, "CLOSE"),
+    (opcode::Statx::CODE, "STATX"),
+    (opcode::Read::CODE, "READ"),
+    (opcode::Write::CODE, "WRITE"),
+    (opcode::Send::CODE, "SEND"),
+    (opcode::Recv::CODE, "RECV"),
+];
+
+/// The operations of the ring runtime.
+const OF_RING: [(u8, &str); 7] = [
+    (opcode::Read::CODE, "READ"),
+    (opcode::Write::CODE, "WRITE"),
+    (opcode::ReadFixed::CODE, "READ_FIXED"),
+    (opcode::WriteFixed::CODE, "WRITE_FIXED"),
+    (opcode::Fsync::CODE, "FSYNC"),
+    (opcode::PollAdd::CODE, "POLL_ADD"),
+    (opcode::AsyncCancel::CODE, "ASYNC_CANCEL"),
+];
+
+const WAY_OUT: &str = "or select the epoll runtime (--runtime epoll), which needs no io_uring";
+
+/// io_uring cannot be used here, and why.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum UringError {
+    /// The kernel refused to create a ring.
+    #[error("io_uring cannot be used ({source}): {}; {WAY_OUT}", remedy(.source, .facts))]
+    Refused {
+        /// The operating system's error.
+        source: io::Error,
+        /// The relevant system settings at the time.
+        facts: Facts,
+    },
+    /// The kernel lacks what the chosen runtime needs.
+    #[error(
+        "the kernel's io_uring lacks {}: the runtime {runtime} needs Linux {} or newer; {WAY_OUT}",
+        .operations.join(", "), first_linux(*.runtime)
+    )]
+    Missing {
+        /// The runtime.
+        runtime: Runtime,
+        /// The missing io_uring operations and features.
+        operations: Vec<&'static str>,
+    },
+    /// RLIMIT_MEMLOCK is too low.
+    #[error(
+        "RLIMIT_MEMLOCK is {limit} bytes, at least {MEMLOCK_MIN} are needed: raise it \
+         (`ulimit -l`, systemd LimitMEMLOCK=, docker --ulimit memlock=)"
+    )]
+    Memlock {
+        /// The limit, in bytes.
+        limit: u64,
+    },
+}
+
+impl UringError {
+    /// The cause and its remedy, if io_uring is denied or missing and not just short of a resource.
+    pub(crate) fn unavailability(&self) -> Option<String> {
+        match self {
+            UringError::Refused { source, facts } => matches!(
+                source.raw_os_error(),
+                Some(libc::EPERM | libc::EACCES | libc::ENOSYS | libc::EINVAL | libc::EOPNOTSUPP)
+            )
+            .then(|| remedy(source, facts)),
+            UringError::Missing { runtime, .. } => {
+                Some(format!("the kernel is too old: use Linux {} or newer", first_linux(*runtime)))
+            }
+            UringError::Memlock { .. } => None,
+        }
+    }
+}
+
+/// The system settings that restrict io_uring.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Facts {
+    /// `kernel.io_uring_disabled`: 0 allowed, 1 for a group only, 2 for nobody. `None` if the
+    /// kernel has no such setting.
+    pub disabled: Option<u8>,
+    /// RLIMIT_MEMLOCK in bytes, None for no limit.
+    pub memlock: Option<u64>,
+    /// RLIMIT_NOFILE.
+    pub files: Option<u64>,
+}
+
+impl Facts {
+    fn gather() -> Facts {
+        let knob = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok();
+        Facts {
+            disabled: knob.and_then(|text| text.trim().parse().ok()),
+            memlock: getrlimit(Resource::Memlock).current,
+            files: getrlimit(Resource::Nofile).current,
+        }
+    }
+}
+
+/// Checks that a ring can be had, with all that `runtime` needs.
+pub(crate) fn check(runtime: Runtime) -> Result<(), UringError> {
+    let required: &[_] = match runtime {
+        Runtime::Glommio => &URING_OPERATIONS,
+        Runtime::Ring => &OF_RING,
+        Runtime::Epoll => return Ok(()),
+    };
+    let facts = Facts::gather();
+    let is_too_low = |limit: &u64| runtime == Runtime::Glommio && *limit < MEMLOCK_MIN;
+    if let Some(limit) = facts.memlock.filter(is_too_low) {
+        return Err(UringError::Memlock { limit });
+    }
+    let mut probe = Probe::new();
+    let ring = IoUring::new(2)
+        .and_then(|ring| ring.submitter().register_probe(&mut probe).map(|()| ring))
+        // A filter may deny any one of the three system calls.
+        .and_then(|ring| ring.submit().map(|_| ring))
+        .map_err(|source| UringError::Refused { source, facts })?;
+    let lacking = required.iter().filter(|(code, _)| !probe.is_supported(*code));
+    let mut operations: Vec<_> = lacking.map(|(_, name)| *name).collect();
+    // Came with the feature that is asked for, and has none of its own.
+    if runtime == Runtime::Ring && !ring.params().is_feature_resource_tagging() {
+        operations.push("multishot POLL_ADD");
+    }
+    if operations.is_empty() { Ok(()) } else { Err(UringError::Missing { runtime, operations }) }
+}
+
+/// The first Linux that has all of it.
+fn first_linux(runtime: Runtime) -> &'static str {
+    if runtime == Runtime::Glommio { "5.8" } else { "5.13" }
+}
+
+fn remedy(source: &io::Error, facts: &Facts) -> String {
+    match (source.raw_os_error(), facts.disabled) {
+        (Some(libc::EPERM), Some(value @ 1..)) => format!(
+            "the sysctl kernel.io_uring_disabled is {value}: set it to 0 (or 1 and add this user \
+             to kernel.io_uring_group)"
+        ),
+        (Some(libc::EPERM | libc::EACCES), _) => {
+            "a security policy forbids it, usually a container's seccomp profile: allow \
+             io_uring_setup, io_uring_enter and io_uring_register there"
+                .to_owned()
+        }
+        (Some(libc::ENOSYS), _) => {
+            "the kernel was built without io_uring, is older than 5.8, or a seccomp profile hides \
+             it: allow io_uring_setup, io_uring_enter and io_uring_register there"
+                .to_owned()
+        }
+        (Some(libc::ENOMEM), _) => format!(
+            "locked memory is exhausted; RLIMIT_MEMLOCK is {}: raise it (`ulimit -l`, systemd \
+             LimitMEMLOCK=, docker --ulimit memlock=)",
+            limit(facts.memlock)
+        ),
+        (Some(libc::EMFILE), _) => format!(
+            "out of file descriptors; RLIMIT_NOFILE is {}: raise it (`ulimit -n`, systemd \
+             LimitNOFILE=)",
+            limit(facts.files)
+        ),
+        (Some(libc::EINVAL), _) => "the kernel is too old: use Linux 5.13 or newer".to_owned(),
+        _ => "see io_uring_setup(2)".to_owned(),
+    }
+}
+
+fn limit(value: Option<u64>) -> String {
+    value.map_or_else(|| "unlimited".to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_the_limit_its_value_and_the_remedy() {
+        let facts = Facts { disabled: Some(2), memlock: Some(65_536), files: Some(64) };
+        let cases: [(i32, &[&str]); 5] = [
+            (libc::EPERM, &["kernel.io_uring_disabled is 2", "set it to 0"]),
+            (libc::ENOSYS, &["seccomp", "5.8"]),
+            (libc::ENOMEM, &["RLIMIT_MEMLOCK is 65536", "raise it"]),
+            (libc::EMFILE, &["RLIMIT_NOFILE is 64", "raise it"]),
+            (libc::EIO, &["io_uring_setup(2)"]),
+        ];
+        for (errno, wanted) in cases {
+            let source = io::Error::from_raw_os_error(errno);
+            let text = UringError::Refused { source, facts: facts.clone() }.to_string();
+            for want in wanted {
+                assert!(text.contains(want), "{errno}: {text}");
+            }
+        }
+        let allowed = Facts { disabled: Some(0), ..facts };
+        let source = io::Error::from_raw_os_error(libc::EPERM);
+        let text = UringError::Refused { source, facts: allowed }.to_string();
+        assert!(text.contains("seccomp profile"), "{text}");
+    }
+
+    #[test]
+    fn what_is_missing_is_named_with_the_runtime_that_needs_it() {
+        let operations = vec!["READ_FIXED", "multishot POLL_ADD"];
+        let text = UringError::Missing { runtime: Runtime::Ring, operations }.to_string();
+        let want = "lacks READ_FIXED, multishot POLL_ADD: the runtime ring needs Linux 5.13";
+        assert!(text.contains(want), "{text}");
+    }
+
+    #[test]
+    fn operations_are_named_once() {
+        let mut codes: Vec<u8> = URING_OPERATIONS.iter().map(|(code, _)| *code).collect();
+        codes.sort_unstable();
+        codes.dedup();
+        assert_eq!(codes.len(), URING_OPERATIONS.len());
+    }
+
+    #[test]
+    fn here_it_works() {
+        for runtime in Runtime::ALL {
+            check(runtime).expect("the tests need io_uring");
+        }
+    }
+}

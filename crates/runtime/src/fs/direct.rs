@@ -1,0 +1,158 @@
+//! The start-up probe of O_DIRECT: one block written to the data directory and read back, before
+//! the first segment needs it.
+
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use corelog_io::BLOCK;
+use rustix::fs::{MemfdFlags, Mode, OFlags};
+
+use super::file_system::{FileSystem, Kind};
+use super::page_cache::buffers_writes;
+
+/// What to do on a file system that refuses O_DIRECT.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DirectIo {
+    /// Fail to open. The engine's performance figures and memory limits assume O_DIRECT.
+    #[default]
+    Required,
+    /// Fall back to the page cache, and report that in the statistics. Durability guarantees are
+    /// unchanged, but memory use and speed depend on the kernel.
+    Preferred,
+}
+
+/// The outcome of a probe.
+#[derive(Debug)]
+pub(crate) struct Probed {
+    /// Files can be opened with O_DIRECT.
+    pub(crate) direct: bool,
+    /// Writes really bypass the page cache.
+    pub(crate) bypasses_cache: bool,
+    /// The file system of the data directory.
+    pub(crate) home: FileSystem,
+    /// A file of one block that glommio can open to learn about the device. It has no name any more.
+    pub(crate) file: OwnedFd,
+}
+
+/// The data directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum DirectIoError {
+    /// The file system refuses O_DIRECT, and [`DirectIo::Required`] is set.
+    #[error(
+        "the file system of {dir} ({file_system}) rejects O_DIRECT on {step} ({source}): move \
+         the data directory to one that supports it (ext4, xfs), or choose \
+         DirectIo::Preferred to use the page cache"
+    )]
+    Refused {
+        /// The data directory.
+        dir: PathBuf,
+        /// Its file system, by name if known.
+        file_system: String,
+        /// The step that was refused: "open", "write" or "read".
+        step: &'static str,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// The probe failed for another reason, such as a missing directory or a failing disk.
+    #[error("cannot {step} a probe file in {dir}: {source}")]
+    Failed {
+        /// The data directory.
+        dir: PathBuf,
+        /// The step that failed.
+        step: &'static str,
+        /// The operating system's error.
+        source: io::Error,
+    },
+}
+
+/// Given a directory and the error of a write to it, returns the name of an existing file that the
+/// O_DIRECT probe can open instead. `None` makes that error fatal.
+pub type ProbeFallback = fn(&Path, &io::Error) -> Option<&'static str>;
+
+/// Writes and reads one block in `dir`. The file is removed before this returns.
+pub(crate) fn probe(
+    dir: &Path,
+    wish: DirectIo,
+    fallback: ProbeFallback,
+) -> Result<Probed, DirectIoError> {
+    match attempt(dir, true, fallback) {
+        Err((step, source)) if source.raw_os_error() == Some(libc::EINVAL) => match wish {
+            DirectIo::Required => {
+                let file_system = Kind::at(dir).name();
+                Err(DirectIoError::Refused { dir: dir.to_owned(), file_system, step, source })
+            }
+            DirectIo::Preferred => buffered(dir, fallback),
+        },
+        probed => probed.map_err(|(step, source)| failed(dir, step, source)),
+    }
+}
+
+/// The probe of a directory that is to be used through the page cache.
+pub(crate) fn buffered(dir: &Path, fallback: ProbeFallback) -> Result<Probed, DirectIoError> {
+    attempt(dir, false, fallback).map_err(|(step, source)| failed(dir, step, source))
+}
+
+fn failed(dir: &Path, step: &'static str, source: io::Error) -> DirectIoError {
+    DirectIoError::Failed { dir: dir.to_owned(), step, source }
+}
+
+/// The probe. A full disk must still open, so that data can be deleted: then the lock file shows
+/// whether the flag is accepted. There, and without O_DIRECT, glommio gets a file in memory.
+fn attempt(
+    dir: &Path,
+    direct: bool,
+    fallback: ProbeFallback,
+) -> Result<Probed, (&'static str, io::Error)> {
+    let flag = if direct { OFlags::DIRECT } else { OFlags::empty() };
+    let (file, is_direct_probe) = match round_trip(dir, flag) {
+        Err((step, error)) => {
+            let name = fallback(dir, &error).ok_or((step, error))?;
+            let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | flag;
+            let existing = rustix::fs::open(dir.join(name), flags, Mode::empty());
+            (existing.map_err(|e| ("open", e.into()))?, false)
+        }
+        Ok(file) => (file, direct),
+    };
+    let home = FileSystem::of(&file);
+    // This overwrites the probe's own file. Without one, accepting the flag has to suffice.
+    let is_buffered = || is_direct_probe && buffers_writes(&file).unwrap_or(false);
+    let bypasses_cache = direct && !(home.kind.may_buffer_direct_writes() && is_buffered());
+    let file =
+        if is_direct_probe { file } else { memory_file().map_err(|error| ("open", error))? };
+    Ok(Probed { direct, bypasses_cache, home, file })
+}
+
+/// One block through a file that is removed as soon as it is open.
+fn round_trip(dir: &Path, direct: OFlags) -> Result<OwnedFd, (&'static str, io::Error)> {
+    let path = dir.join(format!(".probe-{}", std::process::id()));
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::TRUNC | OFlags::CLOEXEC | OFlags::NOFOLLOW;
+    let opened = rustix::fs::open(&path, flags | direct, Mode::from_raw_mode(0o600));
+    // Some file systems create the file and only then refuse the flag.
+    let removed = std::fs::remove_file(&path);
+    let file = opened.map_err(|e| ("open", e.into()))?;
+    removed.map_err(|e| ("remove", e))?;
+    let mut memory = vec![0x5A_u8; 2 * BLOCK];
+    let start = memory.as_ptr().align_offset(BLOCK);
+    let block = &mut memory[start..start + BLOCK];
+    let written = rustix::io::pwrite(&file, block, 0).map_err(|e| ("write", e.into()))?;
+    block.fill(0);
+    let read = rustix::io::pread(&file, &mut *block, 0).map_err(|e| ("read", e.into()))?;
+    if written != BLOCK || read != BLOCK || block.iter().any(|byte| *byte != 0x5A) {
+        return Err((
+            "compare",
+            io::Error::other("the block read back differs from the block written"),
+        ));
+    }
+    Ok(file)
+}
+
+/// A file in memory: glommio takes it as one that needs no O_DIRECT, whatever the data directory's
+/// file system thinks of that.
+fn memory_file() -> io::Result<OwnedFd> {
+    let file = rustix::fs::memfd_create("corelog-probe", MemfdFlags::CLOEXEC)?;
+    rustix::io::pwrite(file.as_fd(), &[0; BLOCK], 0)?;
+    Ok(file)
+}

@@ -1,0 +1,53 @@
+//! Descriptors of open files, on other threads.
+#![allow(unsafe_code, reason = "a thread gets a descriptor by number; a task keeps it open")]
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+
+use super::file::Running;
+use crate::memory::buffer::RealBytes;
+use crate::ring::{IoThreads, Request};
+
+/// Runs `job` with the descriptor of a file on a file-operations thread. Dropping the future does
+/// not stop the job, and the file stays open until the job has ended.
+pub(crate) async fn with_fd<T: Send + 'static>(
+    running: Running,
+    job: impl FnOnce(BorrowedFd<'_>) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let number = running.handle().as_fd().as_raw_fd();
+    let (runtime, ops) = (running.shard().runtime, running.volume().ops.clone());
+    let task = async move {
+        let job = move || {
+            // SAFETY: `number` belongs to the file of `running`, which this task drops only after the
+            // job's answer. The task cannot be cancelled: dropped by who waits for it, it goes on
+            // by itself, and an executor that dies before its tasks have ended leaks them (`life.rs`).
+            job(unsafe { BorrowedFd::borrow_raw(number) })
+        };
+        let answer = ops.run(job).await;
+        drop(running);
+        answer
+    };
+    runtime.apart(task).await?
+}
+
+/// As [`Handle::write`](super::handle::Handle::write), as a blocking call on `thread`, which is idle.
+pub(super) async fn write_on(
+    thread: IoThreads,
+    file: &Running,
+    (bytes, done): (&RealBytes, usize),
+    at: u64,
+    is_synced: bool,
+) -> (IoThreads, io::Result<usize>) {
+    let mut kept = ManuallyDrop::new((thread, bytes.clone(), file.keep_open()));
+    let (thread, bytes, _) = &mut *kept;
+    let request =
+        Request::write(file.handle().as_fd(), &bytes.as_ref()[done..], at + done as u64, is_synced);
+    // SAFETY: `kept` holds the immutable bytes and the open file until the completion is taken. If this future
+    // is dropped before that, they are leaked.
+    unsafe { thread.push(request, 0) };
+    let result = poll_fn(|cx| thread.poll_take(cx)).await;
+    let written = usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
+    (ManuallyDrop::into_inner(kept).0, written)
+}

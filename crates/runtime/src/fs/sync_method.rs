@@ -1,0 +1,192 @@
+//! The ways to make a write durable, and the choice between them by measurement.
+
+use std::path::Path;
+
+use super::file_system::Kind;
+
+/// How a write that must be durable reaches the device. Which method is fastest depends on the drive and on how busy
+/// the CPUs are. By default each shard measures those that are [safe](Self::safe_at) as it writes; see
+/// `EngineBuilder::sync_method`.
+///
+/// `O_DSYNC` is relied on only for a direct overwrite of blocks that were written and then synced, on ext4 and XFS.
+/// Small durable appends are such writes. Every other durable write is followed by `fdatasync`, whatever the method.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum SyncMethod {
+    /// One write with `O_DSYNC` semantics, submitted by the runtime. It needs the least CPU.
+    Dsync,
+    /// A write, then `fdatasync`. This is faster on some consumer drives.
+    WriteThenSync,
+    /// A blocking `O_DSYNC` write on another thread. It does not wait for the kernel worker that completes
+    /// asynchronous writes, which a busy CPU delays by milliseconds.
+    Thread,
+}
+
+impl SyncMethod {
+    /// Every method.
+    pub const ALL: &[SyncMethod] =
+        &[SyncMethod::Dsync, SyncMethod::WriteThenSync, SyncMethod::Thread];
+
+    /// The methods that are known to make an overwrite of synced blocks durable on the file system of `path`, which
+    /// must exist. These are all methods on ext4 and XFS, and only [`WriteThenSync`](Self::WriteThenSync) elsewhere.
+    pub fn safe_at(path: &Path) -> &'static [SyncMethod] {
+        if Kind::at(path).honours_dsync() { Self::ALL } else { &[SyncMethod::WriteThenSync] }
+    }
+
+    /// Its name in reports.
+    pub const fn name(self) -> &'static str {
+        match self {
+            SyncMethod::Dsync => "dsync",
+            SyncMethod::WriteThenSync => "write+fdatasync",
+            SyncMethod::Thread => "thread",
+        }
+    }
+}
+
+/// Writes per measurement.
+const WINDOW: u64 = 6;
+/// Windows between trials. The interval grows fourfold while trials confirm the choice.
+const INTERVAL: [u32; 2] = [32, 1024];
+/// A trial begins early if writes have become this many times slower.
+const SLOWDOWN: u64 = 3;
+
+#[derive(Clone, Copy, Default)]
+struct Window {
+    writes: u64,
+    sum_us: u64,
+    slowest_us: u64,
+}
+
+impl Window {
+    /// The mean latency without the slowest write, once the window is full.
+    fn latency_us(self) -> Option<u64> {
+        (self.writes >= WINDOW).then(|| (self.sum_us - self.slowest_us) / (self.writes - 1))
+    }
+}
+
+/// Chooses the method for one kind of write. From time to time, a trial gives each method a window of writes.
+pub(super) struct Chooser {
+    /// The first needs the least CPU, so another must be a fifth faster.
+    methods: &'static [SyncMethod],
+    /// There are no trials while the first method is faster than this.
+    content_us: u64,
+    chosen: SyncMethod,
+    /// Its latency in the last trial.
+    chosen_us: u64,
+    windows: [Window; SyncMethod::ALL.len()],
+    is_in_trial: bool,
+    since_trial: u32,
+    interval: u32,
+}
+
+impl Chooser {
+    pub(super) fn new(methods: &'static [SyncMethod], content_us: u64) -> Self {
+        Chooser {
+            methods,
+            content_us,
+            chosen: methods[0],
+            chosen_us: 0,
+            windows: Default::default(),
+            is_in_trial: false,
+            since_trial: 0,
+            interval: INTERVAL[0],
+        }
+    }
+
+    fn latency_us(&self, method: SyncMethod) -> Option<u64> {
+        self.windows[method as usize].latency_us()
+    }
+
+    fn untried(&self) -> Option<SyncMethod> {
+        self.methods
+            .iter()
+            .copied()
+            .find(|method| self.is_in_trial && self.latency_us(*method).is_none())
+    }
+
+    pub(super) fn next(&self) -> SyncMethod {
+        self.untried().unwrap_or(self.chosen)
+    }
+
+    pub(super) fn record(&mut self, method: SyncMethod, took_us: u64) {
+        let window = &mut self.windows[method as usize];
+        window.writes += 1;
+        window.sum_us += took_us;
+        window.slowest_us = window.slowest_us.max(took_us);
+        let (None, Some(latency_us)) = (self.untried(), self.latency_us(self.chosen)) else {
+            return;
+        };
+        match self.is_in_trial {
+            true => self.end_trial(),
+            false => self.consider_trial(latency_us),
+        }
+        self.windows = Default::default();
+    }
+
+    fn consider_trial(&mut self, latency_us: u64) {
+        if self.chosen == self.methods[0] && latency_us < self.content_us {
+            // Any later slowdown is worth a trial.
+            self.chosen_us = self.chosen_us.min(latency_us);
+            return;
+        }
+        self.since_trial += 1;
+        if self.since_trial > 1 && latency_us > SLOWDOWN * self.chosen_us {
+            (self.is_in_trial, self.interval) = (true, INTERVAL[0]);
+        } else if self.since_trial >= self.interval {
+            (self.is_in_trial, self.interval) = (true, INTERVAL[1].min(4 * self.interval));
+        }
+    }
+
+    fn end_trial(&mut self) {
+        let measured =
+            self.methods.iter().filter_map(|method| Some((*method, self.latency_us(*method)?)));
+        let best =
+            measured.min_by_key(|(method, us)| us * if *method == self.methods[0] { 4 } else { 5 });
+        let (method, latency_us) = best.expect("a trial ends when every method is measured");
+        if method != self.chosen {
+            self.interval = INTERVAL[0];
+        }
+        (self.chosen, self.chosen_us) = (method, latency_us);
+        (self.is_in_trial, self.since_trial) = (false, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many of `writes` use each method, if they take `latencies_us`.
+    fn uses(chooser: &mut Chooser, latencies_us: [u64; 3], writes: u32) -> [u32; 3] {
+        let mut uses = [0; 3];
+        for _ in 0..writes {
+            let method = chooser.next();
+            uses[method as usize] += 1;
+            chooser.record(method, latencies_us[method as usize]);
+        }
+        uses
+    }
+
+    #[test]
+    fn the_choice_follows_the_machine_and_trials_are_rare() {
+        let mut chooser = Chooser::new(SyncMethod::ALL, 0);
+        // Quiet, a busy CPU, quiet again, and a drive with slow FUA writes.
+        for (latencies_us, settles_in, best) in [
+            ([200, 260, 190], 40, 0),
+            ([4_000, 4_000, 300], 40, 2),
+            ([200, 260, 300], 6_200, 0),
+            ([4_000, 1_700, 4_100], 40, 1),
+        ] {
+            uses(&mut chooser, latencies_us, settles_in);
+            assert_eq!(chooser.chosen as usize, best, "{latencies_us:?}");
+            let uses = uses(&mut chooser, latencies_us, 20_000);
+            assert!(uses[best] >= 19_900, "{latencies_us:?}: {uses:?}");
+        }
+    }
+
+    #[test]
+    fn writes_that_are_fast_enough_cause_no_trials() {
+        let mut chooser = Chooser::new(&[SyncMethod::Dsync, SyncMethod::Thread], 1_000);
+        assert_eq!(uses(&mut chooser, [100, 0, 50], 10_000), [10_000, 0, 0]);
+        assert!(uses(&mut chooser, [4_000, 0, 150], 100)[2] >= 75);
+    }
+}

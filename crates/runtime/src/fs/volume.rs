@@ -1,0 +1,78 @@
+//! What a shard keeps apart for each file system, so that one that hangs does not delay the others.
+
+use std::cell::RefCell;
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use corelog_io::BLOCK;
+
+use super::file_system::FileSystem;
+use super::file_threads::FileOps;
+use super::writer::{WriteOptions, Writer};
+use crate::memory::budget::{Budget, Charge};
+
+/// Writes and syncs in flight on a further file system. Each may block one of the shard's 64 kernel workers.
+const OPERATIONS_MAX: usize = 24;
+
+pub(super) struct Volume {
+    /// As [`corelog_io::File::device`].
+    pub(super) device: u64,
+    pub(super) ops: FileOps,
+    pub(super) writer: Writer,
+    /// One block per operation.
+    operations: Option<Budget>,
+}
+
+impl Volume {
+    fn new(device: u64, ops: FileOps, options: WriteOptions) -> Rc<Volume> {
+        let operations = (device != 0).then(|| Budget::new(OPERATIONS_MAX * BLOCK));
+        Rc::new(Volume { device, ops, writer: Writer::new(options), operations })
+    }
+
+    /// Waits until a write or sync may start. It counts until the result is dropped.
+    pub(super) async fn enter(&self) -> Option<Charge> {
+        self.operations.as_ref()?.take(BLOCK).await.ok()
+    }
+}
+
+pub(crate) struct Volumes {
+    pub(super) options: WriteOptions,
+    /// The file system of the data directory, and its `st_dev`.
+    pub(super) home: Rc<Volume>,
+    pub(super) home_device: u64,
+    others: RefCell<HashMap<u64, Rc<Volume>>>,
+    /// The directories in which a file on another file system was opened.
+    directories: RefCell<HashMap<PathBuf, Rc<Volume>>>,
+}
+
+impl Volumes {
+    pub(crate) fn new(home_device: u64, ops: FileOps, options: WriteOptions) -> Volumes {
+        let (others, directories) = Default::default();
+        Volumes { options, home: Volume::new(0, ops, options), home_device, others, directories }
+    }
+
+    /// The threads for an operation on `path`.
+    pub(super) fn ops(&self, path: &Path) -> FileOps {
+        let directories = self.directories.borrow();
+        let known = path.ancestors().take(2).find_map(|dir| directories.get(dir));
+        known.unwrap_or(&self.home).ops.clone()
+    }
+
+    /// The volume of the file that was opened at `path`. `other` is its file system and its threads, unless it is
+    /// on the data directory's file system.
+    pub(super) fn opened(&self, path: &Path, other: Option<(FileSystem, FileOps)>) -> Rc<Volume> {
+        let (dir, mut directories) = (path.parent().unwrap_or(path), self.directories.borrow_mut());
+        let Some((FileSystem { device, kind }, ops)) = other else {
+            if !directories.is_empty() {
+                directories.remove(dir);
+            }
+            return Rc::clone(&self.home);
+        };
+        let mut others = self.others.borrow_mut();
+        let options = self.options.also_on(kind);
+        let volume = others.entry(device).or_insert_with(|| Volume::new(device, ops, options));
+        directories.insert(dir.to_owned(), Rc::clone(volume));
+        Rc::clone(volume)
+    }
+}

@@ -1,0 +1,97 @@
+//! Buffers from glommio with initialised contents. glommio returns uninitialised memory, over which
+//! no slice may be made.
+
+#![allow(unsafe_code, reason = "uninitialised memory can only be written through a pointer")]
+
+use std::cell::RefCell;
+
+use corelog_io::BLOCK;
+use glommio::io::DmaBuffer;
+
+use crate::memory::pages::{self, PoolPages};
+
+thread_local! {
+    /// The address of glommio's pool, and which of its blocks are initialised.
+    static POOL: RefCell<(usize, Vec<bool>)> = const { RefCell::new((0, Vec::new())) };
+}
+
+/// Keeps the pool known to [`allocate`]. Drop it before the executor.
+pub(super) struct Installed {
+    /// The end of the pool, whose length is unknown. glommio would prefer it for small buffers.
+    _unused: Vec<DmaBuffer>,
+}
+
+/// Locates the executor's unused pool of `len` bytes, so that each of its blocks is zeroed only once.
+pub(super) fn install(len: usize, huge: bool, prefault: bool) -> (Installed, PoolPages) {
+    // The buddy allocator's own tables take less than the part that these halves leave.
+    let sizes = (1..8).map(|shift| len >> shift).filter(|size| *size >= BLOCK);
+    let mut parts: Vec<_> = sizes.clone().map(glommio::allocate_dma_buffer).collect();
+    let is_adjacent =
+        |pair: &[DmaBuffer]| pair[0].as_ptr().wrapping_add(pair[0].len()) == pair[1].as_ptr();
+    assert!(parts.windows(2).all(is_adjacent), "glommio's pool has an unknown layout");
+    let (start, usable) = (parts[0].as_mut_ptr(), sizes.clone().sum::<usize>());
+    // SAFETY: `parts` own the range.
+    let pages = unsafe { pages::request(start, usable, huge) };
+    let smaller = (8..).map(|shift| len >> shift).take_while(|size| *size >= BLOCK);
+    let _unused = smaller.map(glommio::allocate_dma_buffer).collect();
+    drop(parts);
+    POOL.set((start.addr(), vec![false; usable / BLOCK]));
+    if prefault {
+        drop(sizes.map(allocate).collect::<Vec<_>>());
+    }
+    (Installed { _unused }, pages)
+}
+
+impl Drop for Installed {
+    fn drop(&mut self) {
+        POOL.take();
+    }
+}
+
+/// A buffer of `len` bytes, a multiple of [`BLOCK`], that holds zeros or the bytes of an earlier buffer.
+pub(crate) fn allocate(len: usize) -> DmaBuffer {
+    assert!(len.is_multiple_of(BLOCK), "{len} bytes are not whole blocks");
+    let mut buffer = glommio::allocate_dma_buffer(len);
+    POOL.with_borrow_mut(|(start, initialised)| {
+        for at in (0..len).step_by(BLOCK) {
+            let block = buffer.as_mut_ptr().wrapping_add(at);
+            let known = initialised.get_mut(block.addr().wrapping_sub(*start) / BLOCK);
+            if !known.is_some_and(|known| std::mem::replace(known, true)) {
+                // SAFETY: the buffer owns this block.
+                unsafe { block.write_bytes(0, BLOCK) };
+            }
+        }
+    });
+    buffer
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffers_inside_and_outside_the_pool_are_initialised() {
+        const POOL: usize = 256 << 10;
+        let executor = glommio::LocalExecutorBuilder::default().io_memory(POOL).make().unwrap();
+        executor.run(async {
+            let forty = || -> Vec<_> { (0..40).map(|_| allocate(16 << 10)).collect() };
+            forty().iter_mut().for_each(|buffer| buffer.as_bytes_mut().fill(0xEE));
+            let _pool = install(POOL, false, false);
+            for buffer in forty() {
+                assert!(!buffer.as_bytes().windows(8).any(|bytes| bytes == [0xEE; 8]));
+            }
+        });
+    }
+
+    #[test]
+    fn pools_of_all_sizes_are_found_and_zeroed_once() {
+        for len in (16..=26).map(|shift| 1 << shift) {
+            let executor = glommio::LocalExecutorBuilder::default().io_memory(len).make().unwrap();
+            executor.run(async {
+                let _pool = install(len, true, false);
+                allocate(len / 2).as_bytes_mut()[BLOCK] = 7;
+                assert_eq!(allocate(len / 2).as_bytes()[BLOCK], 7, "{len}");
+            });
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Runs Corelog's shards on real threads and disks, behind the traits of `corelog-io`. Programs use
+//! it through the `corelog` crate, which re-exports the types that they need.
+//!
+//! There are three runtimes: glommio; *ring*, Corelog's own io_uring executor; and *epoll*, which is
+//! the ring executor without io_uring. No other part of the library uses glommio or io_uring directly.
+//!
+//! | module | contents |
+//! | --- | --- |
+//! | `fs`, `memory`, `executor` | files, buffers and shard threads, shared by all runtimes |
+//! | `glommio` | the glommio runtime |
+//! | `ring` | the ring and epoll runtimes |
+//! | `choice` | selects the runtime |
+//! | `platform` | a shard's disk, clock and spawner, as storage sees them |
+//! | `observer` | reports file operations to the engine, which times them |
+//! | `polling` | whether a shard polls before it sleeps |
+//! | `start_error` | startup failures |
+
+mod choice;
+mod executor;
+mod fs;
+mod glommio;
+mod memory;
+mod observer;
+mod platform;
+mod polling;
+mod ring;
+mod start_error;
+#[cfg(test)]
+mod tests;
+
+pub use choice::{Runtime, UnknownRuntime};
+pub use executor::clock::{RealClock, ticks};
+pub use executor::placement::{Pinning, Place};
+pub use executor::spawn::{PanicHook, RealSpawn};
+pub use executor::threads::{
+    RuntimeFacts, RuntimeOptions, ShardEnd, ShardFacts, ShardMain, ShardThreads, usable_cpus,
+};
+pub use executor::uring::{Facts as UringFacts, URING_OPERATIONS, UringError};
+pub use fs::direct::{DirectIo, DirectIoError, ProbeFallback};
+pub use fs::disk::{MemoryLimits, MemoryUse, RealDisk};
+pub use fs::file::RealFile;
+pub use fs::file_system::file_system_name;
+pub use fs::file_threads::THREADS_MAX as FILE_THREADS_MAX;
+pub use fs::sync_method::SyncMethod;
+pub use memory::buffer::{RealBuf, RealBytes};
+pub use memory::heap::trim_heap;
+pub use memory::huge_alloc::HugePageAlloc;
+pub use memory::pages::{PoolPages, SmallBecause};
+pub use observer::{IoObserver, Operation};
+pub use platform::RealPlatform;
+pub use polling::{Polling, SCHEDULER};
+pub use start_error::StartError;

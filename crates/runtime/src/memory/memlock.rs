@@ -1,0 +1,40 @@
+//! How much memory a shard may register with io_uring.
+//!
+//! All processes of a user share RLIMIT_MEMLOCK, and rings are charged to it too. Pools that grew
+//! until the kernel refused would keep the next shard or process from starting.
+
+use std::fs;
+
+use rustix::process::{Resource, getrlimit};
+use rustix::thread::{CapabilitySet, capabilities};
+
+/// The bytes that each of `shards` shards with a pool of `pool` bytes may register.
+pub(crate) fn share(pool: usize, shards: usize) -> usize {
+    match getrlimit(Resource::Memlock).current.and_then(|limit| usize::try_from(limit).ok()) {
+        Some(limit) if !is_exempt() => share_of(limit, pool, shards),
+        _ => usize::MAX,
+    }
+}
+
+/// A limit that cannot hold one pool is left to the rings, and so is an eighth of a larger one.
+fn share_of(limit: usize, pool: usize, shards: usize) -> usize {
+    if limit <= pool { 0 } else { (limit - limit / 8) / shards.max(1) }
+}
+
+/// CAP_IPC_LOCK lifts the limit, but only in the initial user namespace.
+fn is_exempt() -> bool {
+    let is_partial = |map: String| !map.split_whitespace().eq(["0", "0", "4294967295"]);
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK))
+        && !fs::read_to_string("/proc/self/uid_map").is_ok_and(is_partial)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pools_never_use_up_the_limit() {
+        assert_eq!(share_of(8 << 20, 64 << 20, 1), 0);
+        assert_eq!(share_of(128 << 20, 64 << 20, 4), 28 << 20);
+    }
+}

@@ -1,0 +1,19 @@
+//! I/O buffers and their accounting.
+//!
+//! | file | contents |
+//! | --- | --- |
+//! | `buffer`, `boxes` | aligned buffers from the registered pool, and their reuse |
+//! | `budget` | per-shard memory limits |
+//! | `memlock` | how much of a pool may be registered with io_uring |
+//! | `lease` | lends buffers to other threads without copying |
+//! | `huge_alloc`, `pages` | places the pool on 2 MiB pages |
+//! | `heap` | returns free heap memory to the kernel |
+
+pub(super) mod boxes;
+pub(super) mod budget;
+pub(super) mod buffer;
+pub(super) mod heap;
+pub(super) mod huge_alloc;
+pub(super) mod lease;
+pub(super) mod memlock;
+pub(super) mod pages;

@@ -1,0 +1,113 @@
+//! Requests huge pages for a buffer pool, and reports what was granted.
+#![allow(unsafe_code, reason = "advises and touches the memory of a pool")]
+
+use std::fs;
+
+use rustix::mm::{Advice, madvise};
+
+use super::huge_alloc::huge_page_bytes;
+
+/// Since Linux 6.1.
+const MADV_COLLAPSE: libc::c_int = 25;
+
+/// The type of memory pages that back a shard's buffer pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PoolPages {
+    /// Huge pages from the start.
+    Huge,
+    /// Huge pages, into which the engine collapsed the pool after allocating it.
+    Collapsed,
+    /// Small pages, and why.
+    Small(SmallBecause),
+}
+
+/// Why a pool stays on small pages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SmallBecause {
+    /// Huge pages are disabled in the engine's options.
+    NotWanted,
+    /// The pool is smaller than a huge page or two.
+    PoolSize,
+    /// Transparent huge pages are switched off on this system.
+    SwitchedOff,
+    /// The ring runtime's pool is not registered (RLIMIT_MEMLOCK, usually). It may still get huge pages.
+    NotRegistered,
+    /// Never reported; see [`SmallBecause::NoMemory`].
+    OldKernel,
+    /// The kernel found no free huge pages, or glommio has already pinned small ones, which
+    /// [`crate::HugePageAlloc`] prevents.
+    NoMemory,
+}
+
+/// Requests huge pages for `len` bytes at `start` if they are `wanted`, and touches one to see the result.
+///
+/// # Safety
+/// The caller owns the range, and does not need its contents.
+pub(crate) unsafe fn request(start: *mut u8, len: usize, wanted: bool) -> PoolPages {
+    let page = huge_page_bytes();
+    let skipped = start.align_offset(page);
+    if !wanted || len <= skipped + page {
+        return PoolPages::Small(if wanted {
+            SmallBecause::PoolSize
+        } else {
+            SmallBecause::NotWanted
+        });
+    }
+    let (first, len) = (start.wrapping_add(skipped), (len - skipped) / page * page);
+    let setting = fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+    // SAFETY: this is a part of the range, and the advice changes no contents.
+    let advised = unsafe { madvise(first.cast(), len, Advice::LinuxHugepage) };
+    if advised.is_err() || setting.map_or(true, |text| text.contains("[never]")) {
+        return PoolPages::Small(SmallBecause::SwitchedOff);
+    }
+    // SAFETY: the byte is in the range.
+    unsafe { first.write_volatile(0) };
+    let is_huge = || {
+        let smaps = fs::read_to_string("/proc/self/smaps");
+        smaps.is_ok_and(|smaps| huge_bytes(&smaps, first.addr(), page) == page)
+    };
+    if is_huge() {
+        return PoolPages::Huge;
+    }
+    // glommio faults in its whole pool, even if it may not lock it. Pinned pages stay as they are.
+    // SAFETY: the range is the same as above, and this advice changes no contents either.
+    unsafe { libc::madvise(first.cast(), len, MADV_COLLAPSE) };
+    if is_huge() { PoolPages::Collapsed } else { PoolPages::Small(SmallBecause::NoMemory) }
+}
+
+/// The bytes of huge pages in mappings that overlap the range, out of smaps. A mapping may be larger
+/// than the range: the answer is an upper bound, cut to the range's length.
+fn huge_bytes(smaps: &str, start: usize, len: usize) -> usize {
+    let mut overlaps = false;
+    let mut kib = 0_usize;
+    for line in smaps.lines() {
+        if let Some((from, to)) = mapping(line) {
+            overlaps = from < start + len && start < to;
+        } else if overlaps && let Some(value) = line.strip_prefix("AnonHugePages:") {
+            kib += value.split_whitespace().next().and_then(|kb| kb.parse().ok()).unwrap_or(0);
+        }
+    }
+    (kib * 1024).min(len)
+}
+
+/// The range of a mapping's first line in smaps.
+fn mapping(line: &str) -> Option<(usize, usize)> {
+    let (from, to) = line.split_once(' ')?.0.split_once('-')?;
+    Some((usize::from_str_radix(from, 16).ok()?, usize::from_str_radix(to, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_huge_pages_of_overlapping_mappings_only() {
+        let smaps = "1000000-1800000 rw-p 00000000 00:00 0 \nAnonHugePages:      6144 kB\n\
+                     2000000-2200000 rw-p 00000000 00:00 0 \nAnonHugePages:      2048 kB\n";
+        assert_eq!(huge_bytes(smaps, 0x100_0000, 8 << 20), 6 << 20);
+        assert_eq!(huge_bytes(smaps, 0x120_0000, 2 << 20), 2 << 20, "cut to the range");
+        assert_eq!(huge_bytes(smaps, 0x180_0000, 1 << 20), 0);
+    }
+}

@@ -1,0 +1,110 @@
+//! Reports a shard's file operations to an observer, and has it check them for hangs.
+
+use std::any::Any;
+use std::cell::Cell;
+use std::future::{Future, poll_fn};
+use std::path::Path;
+use std::pin::pin;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use corelog_io::IoOp;
+use corelog_io::task::then;
+
+use crate::choice::Runtime;
+use crate::executor::spawn::contained;
+
+/// Observes the file operations of one shard, on its thread.
+pub trait IoObserver: Any {
+    /// Records the start of an operation, and returns an id for [`IoObserver::end`].
+    fn begin(&self, op: IoOp, path: &Rc<Path>, position: Option<u64>) -> usize;
+
+    /// Records the end of an operation. Its id may then be reused.
+    fn end(&self, id: usize, failed: bool);
+
+    /// The time between two calls of [`IoObserver::report_hangs`].
+    fn check_interval(&self) -> Duration;
+
+    /// Reports each hung operation once. Returns whether any operation is in flight.
+    fn report_hangs(&self) -> bool;
+}
+
+/// A file operation in flight. Dropping it reports its end.
+pub struct Operation {
+    observer: Rc<dyn IoObserver>,
+    id: usize,
+    failed: bool,
+}
+
+impl Operation {
+    /// Reports the start of an operation to `observer`.
+    pub fn begin(
+        observer: Rc<dyn IoObserver>,
+        op: IoOp,
+        path: &Rc<Path>,
+        position: Option<u64>,
+    ) -> Operation {
+        Operation { id: observer.begin(op, path, position), observer, failed: false }
+    }
+
+    /// Reports the end of the operation, and whether it failed.
+    pub fn end(mut self, failed: bool) {
+        self.failed = failed;
+    }
+}
+
+impl Drop for Operation {
+    fn drop(&mut self) {
+        self.observer.end(self.id, self.failed);
+    }
+}
+
+/// A shard's observer, and the state of the task that checks for hung operations.
+pub(crate) struct IoMonitor {
+    pub(crate) observer: Rc<dyn IoObserver>,
+    is_checking: Cell<bool>,
+    is_stopped: Cell<bool>,
+}
+
+impl IoMonitor {
+    pub(crate) fn new(observer: Rc<dyn IoObserver>) -> Rc<IoMonitor> {
+        Rc::new(IoMonitor { observer, is_checking: Cell::new(false), is_stopped: Cell::new(false) })
+    }
+
+    /// Begins an operation, and starts the checking task unless it is running.
+    pub(crate) fn begin(
+        self: &Rc<Self>,
+        runtime: Runtime,
+        op: IoOp,
+        path: &Rc<Path>,
+        position: Option<u64>,
+    ) -> Operation {
+        let operation = Operation::begin(Rc::clone(&self.observer), op, path, position);
+        if !self.is_stopped.get() && !self.is_checking.replace(true) {
+            runtime.queue(then(contained(Rc::clone(self).check_for_hangs(runtime)), drop));
+        }
+        operation
+    }
+
+    /// Makes the checking task end when it is next polled.
+    pub(crate) fn stop(&self) {
+        self.is_stopped.set(true);
+    }
+
+    /// Runs while any operation is in flight. It must end with the shard, which wakes it: glommio
+    /// leaks a task that is asleep when its executor is dropped, and the observer holds histograms.
+    async fn check_for_hangs(self: Rc<Self>, runtime: Runtime) {
+        loop {
+            let mut sleep = pin!(runtime.sleep(self.observer.check_interval()));
+            let slept_or_stopped = poll_fn(|cx| match self.is_stopped.get() {
+                true => Poll::Ready(()),
+                false => sleep.as_mut().poll(cx),
+            });
+            slept_or_stopped.await;
+            if self.is_stopped.get() || !self.observer.report_hangs() {
+                return self.is_checking.set(false);
+            }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! The memory of buffers: a pool on huge pages, and aligned memory beyond it.
+//!
+//! The pool starts as address space. Each chunk becomes resident, and is registered with the ring,
+//! when a buffer first uses it.
+#![allow(unsafe_code, reason = "maps memory and lends it in pieces; contracts in docs/unsafe.md")]
+
+use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::cell::RefCell;
+use std::io;
+use std::ptr::{self, NonNull};
+use std::rc::Rc;
+
+use corelog_io::BLOCK;
+use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous, munmap};
+
+use super::buddy::{Buddy, ORDER_MAX};
+use super::uring::Uring;
+use crate::memory::huge_alloc::huge_page_bytes;
+use crate::memory::pages::{self, PoolPages};
+
+/// The smallest unit of registration. It holds the buffers of ordinary reads and writes.
+const CHUNK_MIN: usize = 2 << 20;
+/// The size limit of a ring's buffer table on Linux 5.13.
+const CHUNKS_MAX: usize = 1024;
+
+/// Whether a chunk is registered with the ring.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Chunk {
+    Unused,
+    Registered,
+    Refused,
+}
+
+/// One region of memory, lent in pieces of a power of two of blocks. It lives as long as a piece of
+/// it.
+pub(super) struct Pool {
+    map: *mut u8,
+    map_len: usize,
+    start: *mut u8,
+    len: usize,
+    free: RefCell<Buddy>,
+    /// Bytes of a chunk, as a power of two.
+    chunk_shift: u32,
+    /// The chunks that may be registered, by their index in the ring's table.
+    chunks: RefCell<Vec<Chunk>>,
+    pages: PoolPages,
+}
+
+impl Pool {
+    /// A pool that can grow to `len` bytes, rounded down to whole blocks.
+    pub(super) fn new(len: usize, huge: bool) -> io::Result<Rc<Pool>> {
+        let len = len / BLOCK * BLOCK;
+        let blocks = u32::try_from(len / BLOCK).map_err(|_| io::ErrorKind::OutOfMemory)?;
+        let align = if len < huge_page_bytes() { BLOCK } else { huge_page_bytes() };
+        // So much more that an aligned start lies inside.
+        let map_len = len.checked_add(align).ok_or(io::ErrorKind::OutOfMemory)?;
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        // SAFETY: a new private anonymous mapping at an address of the kernel's choice.
+        let map = unsafe { mmap_anonymous(ptr::null_mut(), map_len, access, MapFlags::PRIVATE) }?;
+        let map = map.cast::<u8>();
+        // SAFETY: less than `align`, by which the mapping is longer than `len`.
+        let start = unsafe { map.add(map.align_offset(align)) };
+        let free = RefCell::new(Buddy::new(blocks));
+        // SAFETY: the range is in our mapping, of which nothing is lent yet.
+        let pages = unsafe { pages::request(start, len, huge) };
+        let chunk_shift = len.div_ceil(CHUNKS_MAX).max(CHUNK_MIN).next_power_of_two().ilog2();
+        let chunks = RefCell::default();
+        Ok(Rc::new(Pool { map, map_len, start, len, free, chunk_shift, chunks, pages }))
+    }
+
+    /// Makes all free memory resident.
+    pub(super) fn prefault(self: &Rc<Self>) {
+        let mut blocks: Vec<_> = std::iter::from_fn(|| Memory::of_pool(self, BLOCK)).collect();
+        blocks.iter_mut().for_each(|block| block.bytes_mut()[0] = 0);
+    }
+
+    /// On what pages it lies.
+    pub(super) fn pages(&self) -> PoolPages {
+        self.pages
+    }
+
+    /// Lets the first `lockable` bytes be registered with `ring`, and registers the first chunk.
+    pub(super) fn attach(&self, ring: &Uring, lockable: usize) -> io::Result<()> {
+        if self.len == 0 {
+            return Ok(());
+        }
+        let count = match self.len <= lockable {
+            true => self.len.div_ceil(1 << self.chunk_shift),
+            false => lockable >> self.chunk_shift,
+        };
+        if count == 0 {
+            return Err(io::Error::other("RLIMIT_MEMLOCK is too low"));
+        }
+        ring.create_buffer_table(count)?;
+        self.chunks.replace(vec![Chunk::Unused; count]);
+        self.register(ring, 0)
+    }
+
+    /// Forgets all registrations, because the ring is gone.
+    pub(super) fn detach(&self) {
+        self.chunks.take();
+    }
+
+    /// Registers a chunk. After a refusal it is used unregistered, and each I/O pins its pages.
+    pub(super) fn register(&self, ring: &Uring, index: u16) -> io::Result<()> {
+        let at = usize::from(index) << self.chunk_shift;
+        let chunk = libc::iovec {
+            iov_base: self.start.wrapping_add(at).cast(),
+            iov_len: (self.len - at).min(1 << self.chunk_shift),
+        };
+        let result = ring.register_memory(index, chunk);
+        self.chunks.borrow_mut()[usize::from(index)] =
+            if result.is_ok() { Chunk::Registered } else { Chunk::Refused };
+        result
+    }
+}
+
+impl Drop for Pool {
+    fn drop(&mut self) {
+        // SAFETY: ours since `new`. Every piece that was lent keeps the pool, so none is out. An
+        // error could only mean a wrong range, and leaves it mapped.
+        let _ = unsafe { munmap(self.map.cast(), self.map_len) };
+    }
+}
+
+/// Memory that one owner may write to, in whole blocks, aligned to them.
+pub(super) struct Memory {
+    start: NonNull<u8>,
+    len: usize,
+    from: From,
+}
+
+enum From {
+    Pool {
+        pool: Rc<Pool>,
+        at: u32,
+        order: u8,
+    },
+    /// The system's allocator.
+    Beyond(Layout),
+}
+
+impl Memory {
+    /// `len` bytes of `pool`, or beyond it where it has no piece of that size. Contents are
+    /// whatever the memory held before.
+    pub(super) fn new(pool: Option<&Rc<Pool>>, len: usize) -> Memory {
+        assert!(
+            len > 0 && len.is_multiple_of(BLOCK),
+            "a buffer of {len} bytes is not a whole number of blocks"
+        );
+        pool.and_then(|pool| Memory::of_pool(pool, len)).unwrap_or_else(|| Memory::beyond(len))
+    }
+
+    fn of_pool(pool: &Rc<Pool>, len: usize) -> Option<Memory> {
+        let order = (len / BLOCK).checked_next_power_of_two()?.ilog2() as u8;
+        if order > ORDER_MAX {
+            return None;
+        }
+        let at = pool.free.borrow_mut().take(order)?;
+        // SAFETY: the piece lies within the pool's mapping.
+        let start = unsafe { NonNull::new_unchecked(pool.start.add(at as usize * BLOCK)) };
+        Some(Memory { start, len, from: From::Pool { pool: Rc::clone(pool), at, order } })
+    }
+
+    fn beyond(len: usize) -> Memory {
+        let layout = Layout::from_size_align(len, BLOCK).expect("a length that memory can have");
+        // SAFETY: the length is not zero. Zeroed, since whoever reads it as bytes needs it
+        // initialised.
+        let start = unsafe { alloc_zeroed(layout) };
+        let start = NonNull::new(start).unwrap_or_else(|| handle_alloc_error(layout));
+        Memory { start, len, from: From::Beyond(layout) }
+    }
+
+    /// Its index in the ring's buffer table, if it is registered.
+    pub(super) fn registered(&self) -> Option<u16> {
+        self.chunk_if(Chunk::Registered)
+    }
+
+    /// The index of its chunk, if that is still to be registered.
+    pub(super) fn new_chunk(&self) -> Option<u16> {
+        self.chunk_if(Chunk::Unused)
+    }
+
+    /// The index of the chunk that holds all of it, if there is one in this `state`.
+    fn chunk_if(&self, state: Chunk) -> Option<u16> {
+        let From::Pool { pool, at, .. } = &self.from else { return None };
+        // A piece is aligned to its size, so one that fits into a chunk never spans two.
+        let index = (*at as usize * BLOCK) >> pool.chunk_shift;
+        let fits = self.len <= 1 << pool.chunk_shift;
+        (fits && pool.chunks.borrow().get(index) == Some(&state)).then_some(index as u16)
+    }
+
+    /// Where it begins, for the kernel.
+    pub(super) fn pointer(&self) -> *mut u8 {
+        self.start.as_ptr()
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        // SAFETY: ours alone since `new` and initialised (the mapping and the allocation are
+        // zeroed); the kernel writes to it only while a read owns `self` by value.
+        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len) }
+    }
+
+    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as above. `&mut self` rules out other views; a write in flight holds a share of
+        // its buffer, so that nobody has it as `&mut` meanwhile.
+        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.len) }
+    }
+}
+
+impl Drop for Memory {
+    fn drop(&mut self) {
+        match &self.from {
+            From::Pool { pool, at, order } => pool.free.borrow_mut().give(*at, *order),
+            // SAFETY: allocated with this layout, freed once.
+            From::Beyond(layout) => unsafe { dealloc(self.start.as_ptr(), *layout) },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_aligned_apart_and_the_pool_goes_round() {
+        let pool = Pool::new(8 * BLOCK, false).expect("a pool");
+        let mut all: Vec<_> = (0..9).map(|_| Memory::new(Some(&pool), BLOCK)).collect();
+        for (number, memory) in all.iter_mut().enumerate() {
+            assert!(memory.pointer().addr().is_multiple_of(BLOCK));
+            assert_eq!(memory.bytes(), [0; BLOCK]);
+            memory.bytes_mut().fill(number as u8 + 1);
+        }
+        for (number, memory) in all.iter().enumerate() {
+            assert_eq!(memory.bytes(), [number as u8 + 1; BLOCK]);
+        }
+        assert!(matches!(all[7].from, From::Pool { .. }));
+        assert!(matches!(all[8].from, From::Beyond(_)), "the ninth of eight");
+        all.clear();
+        assert!(matches!(Memory::new(Some(&pool), 8 * BLOCK).from, From::Pool { .. }));
+        assert!(matches!(Memory::new(Some(&pool), 9 * BLOCK).from, From::Beyond(_)));
+        assert!(matches!(Memory::new(None, BLOCK).from, From::Beyond(_)));
+    }
+
+    #[test]
+    fn memory_outlives_its_pool_handle() {
+        let pool = Pool::new(4 << 20, true).expect("a pool");
+        let mut memory = Memory::new(Some(&pool), 3 * BLOCK);
+        drop(pool);
+        memory.bytes_mut().fill(9);
+        assert_eq!(memory.bytes(), [9; 3 * BLOCK]);
+    }
+
+    #[test]
+    fn a_pool_of_nothing_gives_nothing() {
+        let pool = Pool::new(BLOCK - 1, true).expect("a pool");
+        assert!(matches!(Memory::new(Some(&pool), BLOCK).from, From::Beyond(_)));
+    }
+}

@@ -1,0 +1,121 @@
+//! The executor without io_uring.
+
+use std::cell::Cell;
+use std::fs;
+use std::os::fd::AsFd;
+use std::rc::Rc;
+
+use corelog_io::BLOCK;
+use corelog_testkit::wait::until;
+
+use super::io::{dir, filled, open, read, round_trip};
+use super::{in_time, poll_once, reached, woken_while_parked};
+use crate::ring::io_threads::THREADS_MAX;
+use crate::ring::{Executor, File, Options, readable, spawn, turns};
+
+fn executor() -> Executor {
+    let io_threads = Some(rustix::thread::sched_getaffinity(None).unwrap());
+    Executor::new(Options { io_threads, ..Options::default() }).unwrap()
+}
+
+fn run(main: impl Future<Output = ()>) {
+    executor().run(in_time(main));
+}
+
+#[test]
+fn results_and_errors_are_the_kernels() {
+    let dir = dir();
+    run(async {
+        round_trip(&File::adopt(open(&dir.path().join("a"))).unwrap()).await;
+        let full = File::adopt(fs::File::create("/dev/full").unwrap().into()).unwrap();
+        let error = full.write_at(&filled(BLOCK, 1), 0, 0).await.unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ENOSPC));
+        assert_eq!(full.fdatasync().await.unwrap_err().raw_os_error(), Some(libc::EINVAL));
+    });
+}
+
+#[test]
+fn a_burst_uses_a_bounded_number_of_threads_that_end_when_idle_or_with_the_executor() {
+    // Threads inherit the filters, whose number tells this test's threads from those of other tests.
+    let threads = || {
+        let filters = |task: std::path::PathBuf| {
+            let status = fs::read_to_string(task.join("status")).unwrap_or_default();
+            status.lines().find(|line| line.starts_with("Seccomp_filters")).map(str::to_owned)
+        };
+        let own = filters("/proc/thread-self".into());
+        let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
+        tasks.filter(|task| filters(task.path()) == own).count() - 1
+    };
+    let dir = dir();
+    let burst = || {
+        let executor = executor();
+        let file = executor.run(async { File::adopt(open(&dir.path().join("a"))).unwrap() });
+        executor.run(in_time(async {
+            let blocks: Vec<_> = (0..1_000).map(|number| filled(BLOCK, number as u8)).collect();
+            let mut writes: Vec<_> = blocks
+                .iter()
+                .zip(0..)
+                .map(|(it, at)| Box::pin(file.write_at(it, 0, at * 4096)))
+                .collect();
+            for write in &mut writes {
+                assert!(!poll_once(write).await);
+            }
+            for write in writes {
+                assert_eq!(write.await.unwrap(), BLOCK);
+            }
+            assert!((2..=THREADS_MAX).contains(&threads()), "{} threads", threads());
+        }));
+        let trickle = || {
+            let write = async { file.write_at(&filled(BLOCK, 0), 0, 0).await };
+            assert_eq!(executor.run(in_time(write)).unwrap(), BLOCK);
+            threads()
+        };
+        until("one thread is left for a light load", trickle, |threads| *threads <= 1);
+        executor.run(in_time(async {
+            for number in 0..1_000 {
+                assert_eq!(read(&file, number * 4096, BLOCK).await, [number as u8; BLOCK]);
+            }
+        }));
+        drop((file, executor));
+        until("the last thread ends", threads, |threads| *threads == 0);
+    };
+    use corelog_testkit::without_io_uring;
+    without_io_uring(libc::EPERM, || without_io_uring(libc::EPERM, burst));
+}
+
+#[test]
+fn no_completion_is_slept_over() {
+    run(async {
+        let null = File::adopt(fs::File::create("/dev/null").unwrap().into()).unwrap();
+        let block = filled(BLOCK, 1);
+        for _ in 0..20_000 {
+            assert_eq!(null.write_at(&block, 0, 0).await.unwrap(), BLOCK);
+        }
+    });
+}
+
+#[test]
+fn each_of_many_waits_ends_for_its_own_descriptor_and_then_costs_nothing() {
+    run(async {
+        let ended = Rc::new(Cell::new(0));
+        let pipes: Vec<_> = (0..12).map(|_| rustix::pipe::pipe().unwrap()).collect();
+        for (number, (reader, _)) in pipes.iter().enumerate() {
+            let (wait, ended) = (readable(reader.as_fd()).unwrap(), Rc::clone(&ended));
+            spawn(async move {
+                wait.await;
+                ended.set(ended.get() | 1 << number);
+            });
+        }
+        readable(tempfile::tempfile().unwrap().as_fd()).unwrap().await;
+        let mut expected = 0;
+        for number in (0..12).map(|step| step * 5 % 12) {
+            rustix::io::write(&pipes[number].1, b"x").unwrap();
+            expected |= 1 << number;
+            reached(&ended, expected).await;
+            assert_eq!(ended.get(), expected);
+        }
+        let before = turns();
+        woken_while_parked().await;
+        assert!(turns() - before < 10, "the loop spins");
+    });
+}

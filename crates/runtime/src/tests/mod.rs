@@ -1,0 +1,175 @@
+//! The runtime on real files: directories under the target directory, O_DIRECT, no mocks.
+
+mod contract;
+mod dropped;
+mod ends;
+mod files;
+mod foreign;
+mod handles;
+mod readable;
+mod start;
+mod timers;
+
+use std::cell::Cell;
+use std::future::{Future, poll_fn};
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Context;
+use std::time::Duration;
+
+use corelog_io::{BLOCK, Buf, Disk, IoOp, Platform};
+use corelog_testkit::own_dir;
+
+use super::choice::Runtime;
+use super::executor::threads::{RuntimeOptions, ShardEnd, ShardMain, ShardThreads};
+use super::fs::direct::{self, DirectIo};
+use super::fs::disk::{MemoryLimits, RealDisk};
+use super::memory::buffer::RealBytes;
+use super::platform::RealPlatform;
+use crate::observer::IoObserver;
+
+const MIB: usize = 1 << 20;
+
+/// Held by tests whose two threads race. Side by side on two cores they take twice as long as in turn.
+pub(super) fn two_cores() -> MutexGuard<'static, ()> {
+    static CORES: Mutex<()> = Mutex::new(());
+    CORES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs `test` on each runtime, the fallback with io_uring denied.
+fn on_each(test: impl Fn(Runtime) + Sync) {
+    for runtime in Runtime::ALL {
+        println!("on {runtime}:");
+        test(runtime);
+    }
+    println!("on epoll:");
+    corelog_testkit::without_io_uring(libc::EPERM, || test(Runtime::Epoll));
+}
+
+/// A directory of the test's own, empty, on the file system of the build.
+fn fresh_dir(runtime: Runtime, name: &str) -> PathBuf {
+    let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/tmp/runtime");
+    let dir = own_dir::of_this_run(&base).join(format!("{name}.{runtime}"));
+    std::fs::create_dir(&dir).expect("no other test has this name");
+    dir.canonicalize().expect("it was just made")
+}
+
+/// Counts the operations in flight, so that the task that checks for hangs runs as it does in an engine.
+#[derive(Default)]
+struct CountingObserver(Cell<usize>);
+
+impl IoObserver for CountingObserver {
+    fn begin(&self, _: IoOp, _: &Rc<Path>, _: Option<u64>) -> usize {
+        self.0.replace(self.0.get() + 1)
+    }
+
+    fn end(&self, _: usize, _: bool) {
+        self.0.set(self.0.get() - 1);
+    }
+
+    fn check_interval(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+
+    fn report_hangs(&self) -> bool {
+        self.0.get() > 0
+    }
+}
+
+/// Small limits: several executors run at once in a test binary.
+fn options(runtime: Runtime, dir: &Path, shards: usize) -> RuntimeOptions {
+    RuntimeOptions {
+        runtime,
+        data_dir: dir.to_owned(),
+        shards,
+        cpus: None,
+        pinning: crate::Pinning::Never,
+        polling: super::Polling::default(),
+        sync_method: None,
+        direct_io: DirectIo::Required,
+        probe_fallback: |_, _| None,
+        io_memory: MIB,
+        huge_pages: true,
+        prefault: false,
+        memory: MemoryLimits {
+            write_bytes: 4 * MIB,
+            read_bytes: 4 * MIB,
+            lease_slots: 64,
+            lease_bytes: 4 * MIB,
+        },
+        file_threads: 1,
+        lease_patience: Duration::from_secs(5),
+        floor_us: 0,
+        previous_run_us: None,
+        io_observer: Arc::new(|_| Rc::new(CountingObserver::default())),
+        on_clock_jump: Arc::new(|_| ()),
+        before_poll: || (),
+        on_panic: Arc::new(|shard, text| panic!("shard {shard}: {text}")),
+        on_end: Arc::new(|_| ()),
+    }
+}
+
+/// A shard's main future out of a test's closure.
+fn main_of<F>(test: impl Fn(usize, RealPlatform) -> F + Send + Sync + 'static) -> ShardMain
+where
+    F: Future<Output = ()> + 'static,
+{
+    Arc::new(move |shard, platform| Box::pin(test(shard, platform)))
+}
+
+/// Runs `test` on one shard of each runtime, over a fresh directory, and asserts that the shard ended
+/// clean.
+fn on_shard<F>(name: &str, test: impl Fn(RealPlatform, PathBuf) -> F + Send + Sync + 'static)
+where
+    F: Future<Output = ()> + 'static,
+{
+    let test = Arc::new(test);
+    on_each(|runtime| {
+        let test = Arc::clone(&test);
+        on_shard_of(runtime, name, move |platform, dir| test(platform, dir));
+    });
+}
+
+/// The same on one runtime; answers the directory.
+fn on_shard_of<F>(
+    runtime: Runtime,
+    name: &str,
+    test: impl Fn(RealPlatform, PathBuf) -> F + Send + Sync + 'static,
+) -> PathBuf
+where
+    F: Future<Output = ()> + 'static,
+{
+    let dir = fresh_dir(runtime, name);
+    let of_test = dir.clone();
+    let main = main_of(move |_, platform| test(platform, of_test.clone()));
+    let threads = ShardThreads::start(options(runtime, &dir, 1), main).expect("the shard starts");
+    assert_eq!(threads.join(), [ShardEnd::Clean]);
+    dir
+}
+
+/// Polls `future` once.
+async fn is_pending(future: &mut (impl Future + Unpin)) -> bool {
+    let poll = |cx: &mut Context<'_>| Pin::new(&mut *future).poll(cx).is_pending().into();
+    poll_fn(poll).await
+}
+
+/// A frozen buffer of `len` bytes that differ by place and by `seed`.
+fn pattern(disk: &RealDisk, len: usize, seed: u8) -> RealBytes {
+    let mut buf = disk.alloc(len).expect("the budget has room");
+    fill(buf.as_mut(), seed);
+    buf.freeze(len)
+}
+
+fn fill(bytes: &mut [u8], seed: u8) {
+    for (at, byte) in bytes.iter_mut().enumerate() {
+        *byte = seed ^ (at % 251) as u8 ^ (at / BLOCK) as u8;
+    }
+}
+
+fn patterned(len: usize, seed: u8) -> Vec<u8> {
+    let mut bytes = vec![0; len];
+    fill(&mut bytes, seed);
+    bytes
+}

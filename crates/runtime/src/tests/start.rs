@@ -1,0 +1,81 @@
+//! Starting: what is refused, in which words, and what is left behind.
+
+use super::*;
+use crate::executor::placement::Place;
+use crate::fs::direct::DirectIoError;
+use crate::memory::pages::{PoolPages, SmallBecause};
+use crate::start_error::StartError;
+
+fn nothing() -> ShardMain {
+    main_of(|_, _| async {})
+}
+
+fn start_error(options: RuntimeOptions) -> StartError {
+    match ShardThreads::start(options, nothing()) {
+        Err(error) => error,
+        Ok(threads) => panic!("it started: {:?}", threads.join()),
+    }
+}
+
+#[test]
+fn every_shard_runs_and_gets_its_number() {
+    on_each(|runtime| {
+        let dir = fresh_dir(runtime, "numbers");
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let notes = Arc::clone(&seen);
+        let main = main_of(move |shard, platform| {
+            let notes = Arc::clone(&notes);
+            async move {
+                assert!(platform.disk().is_direct());
+                notes.lock().expect("no panic").push(shard);
+            }
+        });
+        let threads = ShardThreads::start(options(runtime, &dir, 3), main)
+            .expect("three shards on any machine");
+        assert!(threads.facts().direct);
+        assert_eq!(threads.join(), vec![ShardEnd::Clean; 3]);
+        let mut seen = seen.lock().expect("no panic").clone();
+        seen.sort_unstable();
+        assert_eq!(seen, [0, 1, 2]);
+        assert_eq!(std::fs::read_dir(&dir).expect("it exists").count(), 0, "no probe file is left");
+    });
+}
+
+#[test]
+fn pinned_shards_get_a_cpu_each_and_their_pools_huge_pages() {
+    on_each(|runtime| {
+        let dir = fresh_dir(runtime, "pinned");
+        let options = RuntimeOptions {
+            pinning: crate::Pinning::Always,
+            io_memory: 4 * crate::memory::huge_alloc::huge_page_bytes(),
+            ..options(runtime, &dir, 1)
+        };
+        let threads = ShardThreads::start(options, nothing()).expect("the runtime starts");
+        let facts = threads.facts().shards[0];
+        let alone = std::thread::available_parallelism().expect("it is known").get() == 1;
+        assert_eq!(facts.place == Place::Anywhere, alone, "{facts:?}");
+        // Whether there are huge pages is the machine's; that they were asked for is ours.
+        assert!(
+            !matches!(
+                facts.pages,
+                PoolPages::Small(SmallBecause::NotWanted | SmallBecause::PoolSize)
+            ),
+            "{facts:?}"
+        );
+        assert_eq!(threads.join(), [ShardEnd::Clean]);
+    });
+}
+
+#[test]
+fn a_directory_that_is_missing_is_named() {
+    on_each(|runtime| {
+        let dir = fresh_dir(runtime, "missing").join("nowhere");
+        let error = start_error(options(runtime, &dir, 1));
+        let StartError::DirectIo(DirectIoError::Failed { dir: named, source, .. }) = &error else {
+            panic!("{error:?}")
+        };
+        assert_eq!(named, &dir);
+        assert_eq!(source.raw_os_error(), Some(libc::ENOENT));
+        assert!(error.to_string().contains(&dir.display().to_string()), "{error}");
+    });
+}

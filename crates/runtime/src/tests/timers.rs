@@ -1,0 +1,110 @@
+//! Sleeps, the pulse behind them, and what the executor counts.
+
+use std::cell::RefCell;
+use std::pin::pin;
+use std::rc::Rc;
+use std::time::Instant;
+
+use corelog_io::{Clock, Spawn};
+use corelog_testkit::wait::until;
+
+use super::*;
+use crate::glommio::counts::counts;
+
+#[test]
+fn sleeps_end_in_the_order_of_their_times_and_none_before() {
+    on_shard("sleeps", |platform, _| async move {
+        let ended = Rc::new(RefCell::new(Vec::new()));
+        let tasks = [30, 10, 20, 10].map(Duration::from_millis).map(|time| {
+            let (clock, ended, (end, task)) =
+                (platform.clock().clone(), Rc::clone(&ended), oneshot::channel());
+            platform.spawn().spawn(async move {
+                // A sleep begins with its first poll, so these two enclose its deadline.
+                let (earliest, mut latest) = (Instant::now() + time, None);
+                let mut sleep = pin!(clock.sleep(time));
+                poll_fn(|cx| {
+                    let polled = sleep.as_mut().poll(cx);
+                    latest.get_or_insert_with(|| Instant::now() + time);
+                    polled
+                })
+                .await;
+                assert!(Instant::now() >= earliest);
+                ended.borrow_mut().push((earliest, latest.expect("it was polled")));
+                end.send(()).expect("the test waits");
+            });
+            task
+        });
+        // One that nobody waits for any more does not stand in the way of the others.
+        let mut dropped = Box::pin(platform.clock().sleep(Duration::from_millis(5)));
+        assert!(is_pending(&mut dropped).await);
+        drop(dropped);
+        for task in tasks {
+            task.await.expect("no panic");
+        }
+        let ended = ended.borrow();
+        assert!(ended.windows(2).all(|pair| pair[0].0 <= pair[1].1), "{ended:?}");
+    });
+}
+
+#[test]
+fn readers_of_the_counts_do_not_take_them_from_each_other() {
+    on_shard_of(Runtime::Glommio, "counts", |platform, _| async move {
+        let before = counts();
+        for _ in 0..10 {
+            platform.spawn().spawn(async {
+                let _ = counts();
+            });
+        }
+        // They have run after one turn, and have been added up after the next.
+        platform.spawn().turn_to_io().await;
+        platform.spawn().turn_to_io().await;
+        let after = counts();
+        assert!(after.tasks >= before.tasks + 10, "{before:?} to {after:?}");
+        assert!(after.turns > before.turns, "{before:?} to {after:?}");
+    });
+}
+
+/// What storage asks for after it has kept the shard busy.
+#[test]
+fn a_turn_to_io_is_a_turn() {
+    on_shard("turns", |platform, _| async move {
+        let spawn = platform.spawn();
+        for _ in 0..100 {
+            let before = spawn.turns();
+            spawn.turn_to_io().await;
+            assert!(spawn.turns() > before, "still at {before}");
+        }
+        let before = spawn.turns();
+        assert_eq!(spawn.turns(), before, "no turn in the middle of a task");
+    });
+}
+
+#[test]
+fn timers_and_rings_go_with_their_executor() {
+    const ROUNDS: usize = 8;
+    let name = "tests::timers::timers_and_rings_go_with_their_executor";
+    if !corelog_testkit::process::runs_alone(name) {
+        return;
+    }
+    let open = || {
+        let numbers = std::fs::read_dir("/proc/self/fd").expect("there is /proc").flatten();
+        let names = numbers.filter_map(|entry| std::fs::read_link(entry.path()).ok());
+        let is_ours = |name: &PathBuf| {
+            ["[timerfd]", "[io_uring]"].iter().any(|kind| name.to_string_lossy().contains(kind))
+        };
+        names.filter(is_ours).count()
+    };
+    let before = open();
+    for round in 0..ROUNDS {
+        on_shard(&format!("timers_go_{round}"), |platform, _| async move {
+            platform.clock().sleep(Duration::from_millis(1)).await;
+            // Still asleep when the shard ends.
+            let forgotten = platform.clone();
+            platform.spawn().spawn(async move {
+                forgotten.clock().sleep(Duration::from_secs(3600)).await;
+            });
+            platform.spawn().yield_now().await;
+        });
+    }
+    until("no runtime keeps a descriptor per executor", open, |open| *open < before + ROUNDS);
+}
