@@ -27,7 +27,7 @@ fi
 shift || true
 benches=("$@")
 if [[ ${#benches[@]} -eq 0 ]]; then
-    benches=(append poll durable memory allocations opening partitions hop waits)
+    benches=(durable memory allocations partitions hop waits)
 fi
 
 # Built before anything is measured.

@@ -4,14 +4,11 @@
 //! gets a quick run of each benchmark that matches its filter.
 
 mod allocations;
-mod append;
 mod durable;
 mod hop;
 mod journal;
 mod memory;
-mod opening;
 mod partitions;
-mod poll;
 mod waits;
 
 use std::env;
@@ -24,16 +21,13 @@ static ALLOCATOR: BenchAlloc = BenchAlloc;
 
 type Main = fn() -> ExitCode;
 
-const BENCHMARKS: [(&str, Main); 10] = [
+const BENCHMARKS: [(&str, Main); 7] = [
     ("allocations", allocations::main),
-    ("append", append::main),
     ("durable", durable::main),
     ("hop", hop::main),
     ("journal", journal::main),
     ("memory", memory::main),
-    ("opening", opening::main),
     ("partitions", partitions::main),
-    ("poll", poll::main),
     ("waits", waits::main),
 ];
 
