@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use super::{BLOCK, JournalHead};
-use crate::UnverifiedBatch;
+use crate::{Batch, UnverifiedBatch};
 use crate::layout::{journal_group as group, journal_record as record};
 
 /// A record whose header is intact.
@@ -55,7 +55,9 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
     let limit = if head.is_closed { limit.min(head.synced) } else { limit };
     let mut position = head.start;
     while position < limit {
-        let found = group_at(head, ring, position);
+        let at = (position % head.size) as usize;
+        let bytes = ring.get(at..).unwrap_or_default();
+        let found = head.parse_group(position, bytes);
         let end = position + found.map_or(BLOCK, |(len, _)| len);
         // A read error does not prove a torn write. Beyond a readable break nothing is expected.
         if found.is_some() || position == scan.end {
@@ -76,8 +78,9 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
         };
         scan.synced = scan.synced.max(synced);
         let mut next = position + group::LEN as u64;
-        while let Some(found) = record_at(head, ring, next, end) {
+        for (mut found, _) in head.group_records(position, end - position, bytes) {
             next += (record::LEN + found.batch.len()) as u64;
+            found.batch = at + found.batch.start..at + found.batch.end;
             scan.records.push(found);
         }
         scan.lost.extend((next < end).then_some(next..end));
@@ -95,45 +98,74 @@ pub fn scan_journal(head: &JournalHead, ring: &[u8], unreadable: &[u64]) -> Jour
     scan
 }
 
-/// The header at `position`, if its checksum is right.
-fn header_at<const N: usize>(head: &JournalHead, ring: &[u8], position: u64) -> Option<[u8; N]> {
-    let header = *ring.get((position % head.size) as usize..)?.first_chunk::<N>()?;
-    (head.sealed(position, header) == header).then_some(header)
-}
-
-/// The length of the group at `position`, and what was synced when it was written.
-fn group_at(head: &JournalHead, ring: &[u8], position: u64) -> Option<(u64, u64)> {
-    let header = header_at::<{ group::LEN }>(head, ring, position)?;
-    let (len, synced) = (u64::from(group::LENGTH.u32(&header)), group::SYNCED.u64(&header));
-    let fits = (group::LEN as u64..=head.size - position % head.size).contains(&len);
-    (fits && synced <= position && group::POSITION.u64(&header) == position)
-        .then_some((len, synced))
-}
-
-fn record_at(head: &JournalHead, ring: &[u8], position: u64, end: u64) -> Option<JournalRecord> {
-    let room = end.checked_sub(position + record::LEN as u64)?;
-    let header = header_at::<{ record::LEN }>(head, ring, position)?;
-    let len = record::LENGTH.u32(&header);
-    let (base_offset, message_count) =
-        (record::BASE_OFFSET.u64(&header), record::MESSAGE_COUNT.u32(&header));
-    if u64::from(len) > room || base_offset.checked_add(message_count.into()).is_none() {
-        return None;
+impl JournalHead {
+    /// Parses the header of the group at `position`, with which `bytes` begin. Returns the group's length
+    /// and the position that was synced when it was written, or `None` if the header is invalid.
+    pub fn parse_group(&self, position: u64, bytes: &[u8]) -> Option<(u64, u64)> {
+        let header = self.verified_header::<{ group::LEN }>(position, bytes)?;
+        let (len, synced) = (u64::from(group::LENGTH.u32(&header)), group::SYNCED.u64(&header));
+        let fits = (group::LEN as u64..=self.size - position % self.size).contains(&len);
+        (fits && synced <= position && group::POSITION.u64(&header) == position)
+            .then_some((len, synced))
     }
-    let start = (position % head.size) as usize + record::LEN;
-    let batch = start..start + len as usize;
-    let incarnation = record::INCARNATION.u64(&header);
-    // An earlier lap may have left a valid batch of the same length here.
-    let is_named = |batch: &UnverifiedBatch<'_>| {
-        head.record_header(position, incarnation, batch.header()) == header
-    };
-    let unverified = ring.get(batch.clone()).and_then(|bytes| UnverifiedBatch::new(bytes).ok());
-    Some(JournalRecord {
-        position,
-        incarnation,
-        base_offset,
-        base_timestamp: record::BASE_TIMESTAMP.u64(&header),
-        message_count,
-        batch,
-        is_intact: unverified.filter(is_named).is_some_and(|batch| batch.verify().is_ok()),
-    })
+
+    /// The records of the group of `len` bytes at `position`, with which `bytes` begin, up to the first
+    /// invalid record header. Each comes with its batch if that is intact. [`JournalRecord::batch`] is
+    /// a range of `bytes`.
+    pub fn group_records<'a>(
+        &self,
+        position: u64,
+        len: u64,
+        bytes: &'a [u8],
+    ) -> impl Iterator<Item = (JournalRecord, Option<Batch<'a>>)> {
+        let mut at = group::LEN;
+        std::iter::from_fn(move || {
+            let found = self.record_at(position + at as u64, bytes, at, len)?;
+            at = found.0.batch.end;
+            Some(found)
+        })
+    }
+
+    /// The header with which `bytes` begin, if its checksum is valid for `position`.
+    fn verified_header<const N: usize>(&self, position: u64, bytes: &[u8]) -> Option<[u8; N]> {
+        let header = *bytes.first_chunk::<N>()?;
+        (self.sealed(position, header) == header).then_some(header)
+    }
+
+    /// The record at `position`, which is at byte `at` of a group of `group_len` bytes.
+    fn record_at<'a>(
+        &self,
+        position: u64,
+        group: &'a [u8],
+        at: usize,
+        group_len: u64,
+    ) -> Option<(JournalRecord, Option<Batch<'a>>)> {
+        let start = at + record::LEN;
+        let len_max = group_len.checked_sub(start as u64)?;
+        let header = self.verified_header::<{ record::LEN }>(position, group.get(at..)?)?;
+        let len = record::LENGTH.u32(&header);
+        let (base_offset, message_count) =
+            (record::BASE_OFFSET.u64(&header), record::MESSAGE_COUNT.u32(&header));
+        if u64::from(len) > len_max || base_offset.checked_add(message_count.into()).is_none() {
+            return None;
+        }
+        let range = start..start + len as usize;
+        let incarnation = record::INCARNATION.u64(&header);
+        // An earlier lap may have left a valid batch of the same length here.
+        let matches_header = |batch: &UnverifiedBatch<'_>| {
+            self.record_header(position, incarnation, batch.header()) == header
+        };
+        let unverified = group.get(range.clone()).and_then(|it| UnverifiedBatch::new(it).ok());
+        let batch = unverified.filter(matches_header).and_then(|batch| batch.verify().ok());
+        let record = JournalRecord {
+            position,
+            incarnation,
+            base_offset,
+            base_timestamp: record::BASE_TIMESTAMP.u64(&header),
+            message_count,
+            batch: range,
+            is_intact: batch.is_some(),
+        };
+        Some((record, batch))
+    }
 }

@@ -3,8 +3,8 @@
 //! An engine overwrites a group only after its batches are in their segments and the head's `start` has
 //! passed it. A reader that was overtaken therefore continues at `start`, and finds the rest in the segments.
 
-use corelog_format::layout::{Field, journal_group as group, journal_record as record};
-use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead, UnverifiedBatch};
+use corelog_format::layout::journal_group as group;
+use corelog_format::{Batch, JOURNAL_RING_AT, JournalHead};
 use corelog_io::BLOCK;
 
 use super::file::{Head, Journal, read_head};
@@ -162,7 +162,7 @@ struct Group<'a> {
     next: u64,
 }
 
-/// Reads the group at `position`. A header is valid if it equals the one that an engine would write there.
+/// Reads the group at `position`.
 fn read_group<'a>(
     source: &'a mut Source,
     file: &'a Segment,
@@ -170,39 +170,17 @@ fn read_group<'a>(
     position: u64,
 ) -> Result<Option<Group<'a>>, Failure> {
     let byte = JOURNAL_RING_AT + position % head.size;
-    let Some(header) = source.window(byte, group::LEN as u64)?.first_chunk::<{ group::LEN }>()
-    else {
-        return Ok(None);
-    };
-    let len = number(header, group::LENGTH);
-    let len_max = GROUP_BYTES_MAX.min(head.size - position % head.size);
-    if !(group::LEN as u64..=len_max).contains(&len)
-        || *header != head.group_header(position, len as u32, number(header, group::SYNCED))
-    {
-        return Ok(None);
-    }
+    let header = head.parse_group(position, source.window(byte, group::LEN as u64)?);
+    let Some((len, _)) = header.filter(|(len, _)| *len <= GROUP_BYTES_MAX) else { return Ok(None) };
     let Some(bytes) = source.window(byte, len)?.get(..len as usize) else { return Ok(None) };
     let (mut records, mut is_intact, mut done) = (Vec::new(), true, group::LEN);
-    while let Some((header, rest)) = bytes[done..].split_first_chunk::<{ record::LEN }>()
-        && let Some(stored) = rest.get(..number(header, record::LENGTH) as usize)
-    {
-        let incarnation = number(header, record::INCARNATION);
-        let named = UnverifiedBatch::new(stored).ok().filter(|batch| {
-            *header == head.record_header(position + done as u64, incarnation, batch.header())
-        });
-        let batch_byte = byte + (done + record::LEN) as u64;
+    for (record, batch) in head.group_records(position, len, bytes) {
+        let (incarnation, batch_byte) = (record.incarnation, byte + record.batch.start as u64);
         let at = At { journal: Some(incarnation), ..At::in_segment(file, batch_byte) };
-        match named.and_then(|batch| batch.verify().ok()) {
-            Some(batch) => records.push(Record { group: position, incarnation, at, batch }),
-            None => is_intact = false,
-        }
-        done += record::LEN + stored.len();
+        records.extend(batch.map(|batch| Record { group: position, incarnation, at, batch }));
+        is_intact &= record.is_intact;
+        done = record.batch.end;
     }
     is_intact &= done == bytes.len();
     Ok(Some(Group { records, is_intact, next: head.next_group(position + len) }))
-}
-
-/// The value of a little-endian field of at most eight bytes.
-fn number(header: &[u8], field: Field) -> u64 {
-    header[field.at..field.end()].iter().rfold(0, |value, byte| value << 8 | u64::from(*byte))
 }
