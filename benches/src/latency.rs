@@ -65,7 +65,7 @@ impl Latency {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use corelog_io::sim::Rng;
 
     #[test]
     fn nothing_is_lost_at_either_end() {
@@ -93,7 +93,7 @@ mod tests {
         for (samples, scale) in [(10_000, 1_000), (100, 1_000_000)] {
             let mut one = Latency::default();
             for _ in 0..samples {
-                let took = Duration::from_nanos(rng.draw() % (200 * scale));
+                let took = Duration::from_nanos(rng.next_u64() % (200 * scale));
                 one.record(took);
                 all.record(took);
             }

@@ -38,7 +38,6 @@ pub mod place;
 mod progress;
 mod report;
 mod results;
-mod rng;
 mod run;
 mod run_error;
 mod size;

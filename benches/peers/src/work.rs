@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use corelog_io::sim::Rng;
 use clap::{Args, ValueEnum, value_parser};
 
 use crate::Fault;
@@ -185,18 +186,7 @@ pub(crate) fn fill(record: &mut [u8], lane: u32, number: u64) {
     record[..8].copy_from_slice(&u64::from(lane).to_le_bytes());
     record[8..HEAD].copy_from_slice(&number.to_le_bytes());
     // Not compressible, and another one for each record.
-    let mut state = number ^ (u64::from(lane) << 40);
-    let mut next = || {
-        // Splitmix64, by Sebastiano Vigna.
-        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (mixed ^ (mixed >> 31)).to_le_bytes()
-    };
-    // This is timed with the appends. Whole words need no call of memcpy, which would dominate them.
-    let (words, rest) = record[HEAD..].as_chunks_mut::<8>();
-    words.fill_with(&mut next);
-    rest.copy_from_slice(&next()[..rest.len()]);
+    Rng::new(number ^ (u64::from(lane) << 40)).fill(&mut record[HEAD..]);
 }
 
 /// Holds what is read back to what was appended: each record once, each lane's in order.

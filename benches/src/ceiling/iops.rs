@@ -3,9 +3,10 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
+
 use super::ring::{Ring, Sync};
 use super::{BLOCK_BYTES, Ceiling, CeilingError, Shape, Slots, Step, file, together};
-use crate::rng::Rng;
 
 const DEPTH: usize = 32;
 /// Blocks in each ring's file.

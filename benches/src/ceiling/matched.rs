@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 
+use corelog_io::sim::Rng;
 use corelog_format::checksum::xxh3;
 
 use super::buffers::Slots;
 use super::ring::{Ring, Sync};
 use super::{Ceiling, CeilingError, Shape, Step, file, together};
-use crate::rng::Rng;
 use crate::stats::mb_per_s;
 
 /// Fits into the descriptors that an open engine leaves to the rest of the process.

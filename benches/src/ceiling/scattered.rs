@@ -5,10 +5,11 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
+use corelog_io::sim::Rng;
+
 use super::buffers::Slots;
 use super::ring::{Ring, Sync};
 use super::{Ceiling, CeilingError, Shape, Step, file, together};
-use crate::rng::Rng;
 
 /// Writes that each file gets.
 const VISITS: usize = 16;

@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
+
 use super::buffers::Slots;
 use super::cadence::{Cadence, SyncSchedule};
 use super::ring::{Ring, Sync};
 use super::together::{self, Span};
 use super::{Ceiling, CeilingError, Chores, Measured, Shape, Step, file};
-use crate::rng::Rng;
 
 /// Which way the bytes go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,13 +8,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog::machine::SyncMethod;
 
 use super::buffers::{BLOCK_BYTES, Slots};
 use super::ring::{Ring, Sync};
 use super::{Ceiling, CeilingError, Step, file};
 use crate::latency::Latency;
-use crate::rng::Rng;
 
 /// Blocks of the file; writes go round in it.
 const BLOCKS: u64 = 2048;

@@ -8,12 +8,13 @@ use std::fs::File;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
+
 use super::buffers::Slots;
 use super::ring::{Ring, Sync};
 use super::synced::Method;
 use super::{Ceiling, CeilingError, Step, file};
 use crate::latency::Latency;
-use crate::rng::Rng;
 
 /// Bytes a slot goes round in, about.
 const BYTES_EACH: u64 = 512 << 10;

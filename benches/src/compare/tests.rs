@@ -1,7 +1,8 @@
 //! Constructed results: a known difference is found, none is invented, and gates do what they say.
 
+use corelog_io::sim::Rng;
+
 use super::*;
-use crate::rng::Rng;
 
 /// A result with these rounds of appends in MB/s, beside a ceiling of 2000.
 fn result(rounds: &[f64], p99: &[f64]) -> Value {
@@ -37,7 +38,7 @@ fn side(name: &str, run: Value) -> Side {
 }
 
 fn noisy(rng: &mut Rng, count: usize, middle: f64, noise: f64) -> Vec<f64> {
-    let uniform = |rng: &mut Rng| rng.draw() as f64 / u64::MAX as f64 - 0.5;
+    let uniform = |rng: &mut Rng| rng.next_u64() as f64 / u64::MAX as f64 - 0.5;
     (0..count).map(|_| middle * (1.0 + 2.0 * noise * uniform(rng))).collect()
 }
 

@@ -9,11 +9,11 @@ mod template;
 
 use std::ops::Range;
 
+use corelog_io::sim::Rng;
 use corelog_format::{BatchHeader, BuildError, FRAME_HEADER_LEN};
 
 pub use self::outbox::Outbox;
 use self::template::Template;
-use crate::rng::Rng;
 
 /// Templates of a run whose batches are of one size. Their frames shift against the file's blocks
 /// from batch to batch, so a block that lands in the wrong place differs even where the template is
@@ -196,6 +196,13 @@ impl Content {
     fn template_number(&self, id: BatchId) -> usize {
         id.template(self.templates.len())
     }
+}
+
+/// A number in `start..end`, which is not empty. A range of one number does not advance `rng`.
+/// `verify` recomputes the contents of kept files with this, so its results must never change.
+pub(crate) fn draw_in(rng: &mut corelog_io::sim::Rng, start: u64, end: u64) -> u64 {
+    assert!(start < end, "{start}..{end} is empty");
+    if end - start == 1 { start } else { start + rng.next_u64() % (end - start) }
 }
 
 #[cfg(test)]

@@ -13,6 +13,8 @@ mod report;
 use std::path::Path;
 use std::time::Instant;
 
+use corelog_io::sim::Rng;
+
 use crate::content::Content;
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
@@ -20,7 +22,6 @@ use crate::live::Live;
 use crate::phases::Stage;
 use crate::phases::plan::Sent;
 use crate::place::Place;
-use crate::rng::Rng;
 use crate::run::kept::Kept;
 use crate::run::{Ended, Settings};
 use crate::run_error::RunError;
@@ -89,7 +90,7 @@ pub(crate) fn run(
     let stage = Stage { content: &content, round: 0, poll_bytes, interrupt, live: &unwatched };
     for life in 0..lives {
         note(life);
-        let after = rng.draw_in(1, batches.max(1) + 1);
+        let after = crate::content::draw_in(&mut rng, 1, batches.max(1) + 1);
         let appender = Appender { settings, data: &dir, round: 0, batches, kill_after: after };
         match live(&appender, &demand, stage, &sent, &mut outcome) {
             // What was checked until then counts.

@@ -1,7 +1,8 @@
 //! Who appends what to which partition: every byte of a run is decided before the first one moves.
 
+use corelog_io::sim::Rng;
+
 use crate::content::{BatchId, Content};
-use crate::rng::Rng;
 
 /// Batches that one producer appends to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,7 +170,7 @@ fn drawn(lanes: &[Turn], rng: &mut Rng) -> usize {
     if all == 0 {
         return 0;
     }
-    let mut number = rng.draw_in(0, all);
+    let mut number = crate::content::draw_in(&mut rng, 0, all);
     let holds = |lane: &Turn| match number.checked_sub(left(lane)) {
         Some(less) => {
             number = less;

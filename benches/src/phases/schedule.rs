@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::rng::Rng;
+use corelog_io::sim::Rng;
 
 /// How the moments at which appends are due lie in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -89,7 +89,7 @@ impl Starts {
         let factor = match &mut self.rng {
             None => 1.0,
             // 53 random bits are a number in 0..1, without the 1 whose logarithm has no end.
-            Some(rng) => -(1.0 - (rng.draw() >> 11) as f64 / (1_u64 << 53) as f64).ln(),
+            Some(rng) => -(1.0 - (rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64).ln(),
         };
         Duration::from_secs_f64(self.gap_s * factor)
     }

@@ -89,7 +89,7 @@ impl Seconds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use corelog_io::sim::Rng;
 
     #[test]
     fn seconds_of_all_threads_together_are_the_whole_histogram() {
@@ -102,7 +102,7 @@ mod tests {
             let mut one = Seconds::new(start);
             // Nobody is answered in the second second; the last one is half a second.
             for ms in (0..900).chain(2000..2500) {
-                let took = Duration::from_nanos(rng.draw() % (1000 << (10 * thread)));
+                let took = Duration::from_nanos(rng.next_u64() % (1000 << (10 * thread)));
                 one.record(start + Duration::from_millis(ms), took);
                 whole.record(took);
                 by_second[ms as usize / 1000].record(took);

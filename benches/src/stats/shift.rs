@@ -107,7 +107,7 @@ fn rank_sums(a: usize, b: usize) -> Vec<i128> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rng::Rng;
+    use corelog_io::sim::Rng;
 
     #[test]
     fn the_distribution_is_that_of_the_tables() {
@@ -170,8 +170,8 @@ mod tests {
         let mut rng = Rng::new(7);
         // Not normal: most rounds alike, some much slower, as disks are.
         let mut round = || {
-            let uniform = |rng: &mut Rng| rng.draw() as f64 / u64::MAX as f64;
-            let slow = if rng.draw().is_multiple_of(5) { 0.6 } else { 1.0 };
+            let uniform = |rng: &mut Rng| rng.next_u64() as f64 / u64::MAX as f64;
+            let slow = if rng.next_u64().is_multiple_of(5) { 0.6 } else { 1.0 };
             1000.0 * slow * (1.0 + 0.1 * (uniform(&mut rng) - 0.5))
         };
         for (count, confidence, most) in [(9, 0.95, 0.06), (9, 0.99, 0.015), (5, 0.95, 0.06)] {

@@ -3,13 +3,12 @@
 //! The key of a batch stands in the id of each of its messages, so a stored batch says which one it
 //! claims to be, and everything else about it follows.
 
+use corelog_io::sim::Rng;
 use bytes::Bytes;
 use corelog::{BatchBuilder, Message, PartitionId};
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, HeaderValue, UnverifiedBatch,
 };
-
-use crate::random::Random;
 
 /// Largest batch by default, bytes: over the thresholds for saving in small topics, and a good part
 /// of the smallest segment (1 MiB).
@@ -88,7 +87,7 @@ impl Content {
         let PartitionId { stream, topic, partition } = partition;
         let place = [stream, topic, partition, key.producer].map(u64::from);
         let mut random =
-            Random::of(&[self.seed, place[0], place[1], place[2], place[3], key.number]);
+            Rng::from_words(&[self.seed, place[0], place[1], place[2], place[3], key.number]);
         let mut builder = BatchBuilder::new();
         let mut payload = Vec::new();
         for (place, len) in self.payloads(&mut random).into_iter().enumerate() {
@@ -107,7 +106,7 @@ impl Content {
 
     /// The payloads' lengths of one batch. What matters to a log is where batches begin and end:
     /// inside of a block, at the edge of a sector or a block, over several buffers.
-    fn payloads(&self, random: &mut Random) -> Vec<usize> {
+    fn payloads(&self, random: &mut Rng) -> Vec<usize> {
         let (frames, each) = match random.below(16) {
             0..=4 => (1, 200),
             5..=8 => (random.between(1, 20), 1_000),
@@ -160,7 +159,7 @@ impl Content {
 
 /// A payload with which a batch of one message ends at the edge of a block or of a sector, or a byte
 /// or two beside it.
-fn edge(random: &mut Random) -> usize {
+fn edge(random: &mut Rng) -> usize {
     let unit = random.pick(&[512, 4096]);
     let end = unit * random.between(1, 8) + random.below(5) - 2;
     (end as usize).saturating_sub(BATCH_HEADER_LEN + FRAME_HEADER_LEN)
@@ -168,7 +167,7 @@ fn edge(random: &mut Random) -> usize {
 
 /// Fills a payload: noise; or what could be taken for something else, namely zeros, which look like
 /// the unwritten end of a log, and a whole batch, which a search for batches might find.
-fn fill(random: &mut Random, payload: &mut Vec<u8>, len: usize) {
+fn fill(random: &mut Rng, payload: &mut Vec<u8>, len: usize) {
     match random.below(32) {
         0 | 1 => payload.resize(len, 0),
         2 => {
@@ -179,7 +178,7 @@ fn fill(random: &mut Random, payload: &mut Vec<u8>, len: usize) {
             }
             payload.truncate(len);
         }
-        _ => random.fill(payload, len),
+        _ => payload.extend(random.bytes(len)),
     }
 }
 

@@ -25,7 +25,6 @@ pub mod judge;
 pub mod kill;
 pub mod ledger;
 pub mod power;
-pub mod random;
 pub mod rot;
 pub mod runtime;
 pub mod setup;

@@ -5,11 +5,11 @@ use std::ops::AddAssign;
 use std::thread;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog::{Client, Engine, EngineBuilder};
 
 use crate::content::Content;
 use crate::ledger::Event;
-use crate::random::Random;
 
 /// Journals that lap within a short life. One is not a power of two.
 const JOURNAL_BYTES: [usize; 5] = [256 << 10, 256 << 10, 256 << 10, 300 << 10, 1 << 20];
@@ -37,7 +37,7 @@ impl Setup {
     }
 
     /// Any setup; four in five have journals.
-    pub fn draw(random: &mut Random) -> Setup {
+    pub fn draw(random: &mut Rng) -> Setup {
         let shards = random.between(1, 3) as usize;
         let journal_bytes = Some(random.pick(&JOURNAL_BYTES)).filter(|_| !random.once_in(5));
         Setup { shards, journal_bytes, lazy: random.once_in(3) }
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn every_option_varies_with_every_other() {
-        let all: Vec<Setup> = (0..500).map(|seed| Setup::draw(&mut Random::new(seed))).collect();
+        let all: Vec<Setup> = (0..500).map(|seed| Setup::draw(&mut Rng::new(seed))).collect();
         for shards in 1..=3 {
             for journal_bytes in JOURNAL_BYTES.map(Some).into_iter().chain([None]) {
                 for lazy in [false, true] {

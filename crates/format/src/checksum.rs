@@ -95,14 +95,7 @@ mod tests {
 
     /// Bytes without a pattern that a broken hash could miss.
     fn noise(len: usize) -> Vec<u8> {
-        let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-        let mut next = || {
-            state ^= state << 13;
-            state ^= state >> 7;
-            state ^= state << 17;
-            state as u8
-        };
-        (0..len).map(|_| next()).collect()
+        corelog_io::sim::Rng::new(0).bytes(len)
     }
 
     #[test]

@@ -3,12 +3,13 @@
 
 use std::ops::Range;
 
+use corelog_io::sim::Rng;
 use corelog_format::{
     BatchBuilder, BatchHeader, JournalHead, JournalScan, Message, journal_file_name,
     parse_journal_file_name, scan_journal,
 };
 
-use crate::batches::make::{Random, stamped};
+use crate::batches::make::{stamped};
 
 const SIZE: u64 = 256 << 10;
 const BLOCK: u64 = 4096;
@@ -245,7 +246,7 @@ fn a_truncated_file_is_a_loss() {
 
 #[test]
 fn arbitrary_bytes_and_lengths_never_panic() {
-    let mut random = Random(27);
+    let mut random = Rng::new(27);
     let noise = random.bytes(SIZE as usize);
     for round in 0..500 {
         let start = random.below(1 << 40) * BLOCK;
@@ -259,7 +260,7 @@ fn arbitrary_bytes_and_lengths_never_panic() {
         // Headers with a right checksum and any content.
         for _ in 0..20 {
             let position = start + random.below(SIZE / BLOCK) * BLOCK;
-            let mut any = || random.next() >> random.below(64);
+            let mut any = || random.next_u64() >> random.below(64);
             ring.put(position, &ring.head.group_header(position, any() as u32, any()));
             let mut header = BatchHeader::parse(&batch(0, b"")).unwrap();
             (header.batch_length, header.base_offset) = (any(), !any());

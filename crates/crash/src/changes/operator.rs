@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog::error::{AppendError, ChangeError, ControlError, OffsetError, Unavailable};
 use corelog::streams::TopicInfo;
 use corelog::{Ack, Client, PartitionId, TopicConfig};
@@ -14,7 +15,6 @@ use super::look::is_unknown;
 use super::{CONSUMERS, Change, PARTITIONS, STREAM, TOPICS, consumer, topic_name};
 use crate::content::{BatchKey, Content};
 use crate::ledger::Event;
-use crate::random::Random;
 
 const BUSY_WAIT: Duration = Duration::from_micros(200);
 /// Appends in a row, at most.
@@ -27,7 +27,7 @@ pub struct Operator<'a> {
     client: &'a Client,
     content: Content,
     life: u32,
-    random: Random,
+    random: Rng,
     /// Batches that were offered, and names that were given.
     offered: u32,
     named: u32,
@@ -47,7 +47,7 @@ impl<'a> Operator<'a> {
     /// For life number `life` of this data directory, in which about `bytes` are appended at most.
     #[must_use]
     pub fn new(client: &'a Client, content: Content, life: u32, bytes: u64) -> Operator<'a> {
-        let random = Random::of(&[content.seed(), u64::from(life), 0x0be7]);
+        let random = Rng::from_words(&[content.seed(), u64::from(life), 0x0be7]);
         Operator { client, content, life, random, offered: 0, named: 0, bytes }
     }
 
@@ -113,7 +113,7 @@ impl<'a> Operator<'a> {
             _ => {
                 // Mostly the same one: a log must grow over segments, so that some can go.
                 let far = self.random.once_in(4);
-                let pick = |random: &mut Random, from: usize| match far {
+                let pick = |random: &mut Rng, from: usize| match far {
                     true => random.below(from as u64) as usize,
                     false => 0,
                 };

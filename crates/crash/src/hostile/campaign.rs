@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog::error::PollError;
 use corelog::{Client, Engine, PartitionId};
 
@@ -24,7 +25,6 @@ use super::trouble::{self, Trouble};
 use super::{Answer, Disk, Kind};
 use crate::damage;
 use crate::history::{Crash, History};
-use crate::random::Random;
 use crate::runtime;
 use crate::setup::{JournalUse, Setup, journal_content};
 
@@ -154,7 +154,7 @@ struct Round<'a> {
     disk: &'a Disk,
     dir: &'a Path,
     seed: u64,
-    random: Random,
+    random: Rng,
     journal: bool,
     /// How the engine of this life is opened.
     setup: Setup,
@@ -173,7 +173,7 @@ impl<'a> Round<'a> {
         seed: u64,
         journal: bool,
     ) -> io::Result<Round<'a>> {
-        let random = Random::of(&[seed, 0x4057]);
+        let random = Rng::from_words(&[seed, 0x4057]);
         let log = fs::File::create(log)?;
         let setup = Setup::plain(2);
         Ok(Round {

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::random::Random;
+use corelog_io::sim::Rng;
 
 use super::stage::PARTITIONS;
 use super::{Answer, Kind, Op, Rule, When};
@@ -69,7 +69,7 @@ const REPLACING_ERRORS: &[(Op, i32)] = {
 const STALL: Duration = Duration::from_millis(4_500);
 
 /// A running engine's, if it has journals: half of the time they are affected too.
-pub(super) fn with_journal(random: &mut Random) -> Trouble {
+pub(super) fn with_journal(random: &mut Rng) -> Trouble {
     let mut trouble = drawn(random);
     let (op, errno) = random.pick(JOURNAL_ERRORS);
     let (op, answer) = match random.below(24) {
@@ -88,14 +88,14 @@ pub(super) fn with_journal(random: &mut Random) -> Trouble {
 }
 
 /// Fails every drain, so that a close leaves batches in the journals.
-pub(super) fn of_drains(random: &mut Random) -> Trouble {
+pub(super) fn of_drains(random: &mut Rng) -> Trouble {
     let answer = Answer::Errno(random.pick(&[libc::ENOSPC, libc::EIO]));
     let rules = vec![Rule::new(Op::Write, Kind::Log, answer)];
     Trouble { rules, lasts: Duration::from_millis(300), reopens: false }
 }
 
 /// An opening's, if there may be journals to replay and replace.
-pub(super) fn of_opening_with_journal(random: &mut Random) -> Trouble {
+pub(super) fn of_opening_with_journal(random: &mut Rng) -> Trouble {
     let mut trouble = if random.once_in(3) { of_drains(random) } else { of_opening(random) };
     if random.once_in(3) {
         let (op, errno) = random.pick(REPLACING_ERRORS);
@@ -105,7 +105,7 @@ pub(super) fn of_opening_with_journal(random: &mut Random) -> Trouble {
 }
 
 /// A running engine's.
-pub(super) fn drawn(random: &mut Random) -> Trouble {
+pub(super) fn drawn(random: &mut Rng) -> Trouble {
     let count = random.pick(&[1, 1, 1, 2, 2, 3, 4]);
     let rules: Vec<Rule> = (0..count).map(|_| rule(random)).collect();
     let lasts = Duration::from_millis(random.pick(&[1, 10, 50, 200, 500, 1_500]));
@@ -116,7 +116,7 @@ pub(super) fn drawn(random: &mut Random) -> Trouble {
 }
 
 /// An opening's: everything but what would hide data, which is answered by damage that is named.
-pub(super) fn of_opening(random: &mut Random) -> Trouble {
+pub(super) fn of_opening(random: &mut Rng) -> Trouble {
     loop {
         let mut trouble = drawn(random);
         let waits = |rule: &Rule| matches!(rule.answer, Answer::Held { .. });
@@ -128,7 +128,7 @@ pub(super) fn of_opening(random: &mut Random) -> Trouble {
     }
 }
 
-fn rule(random: &mut Random) -> Rule {
+fn rule(random: &mut Rng) -> Rule {
     let (op, kind, answer) = match random.below(10) {
         0..=5 => {
             let (op, kind, errors) = random.pick(ERRORS);
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_seed_gives_the_same_trouble_and_many_give_all_of_it() {
-        let of = |seed| drawn(&mut Random::new(seed));
+        let of = |seed| drawn(&mut Rng::new(seed));
         assert_eq!(of(7), of(7));
         let all: Vec<Rule> = (0..4_000).flat_map(|seed| of(seed).rules).collect();
         for (op, kind, errors) in ERRORS {
@@ -194,7 +194,7 @@ mod tests {
             };
             assert!(all.iter().any(hangs), "{op:?} of {kind:?}");
         }
-        let opening = (0..400).flat_map(|seed| of_opening(&mut Random::new(seed)).rules);
+        let opening = (0..400).flat_map(|seed| of_opening(&mut Rng::new(seed)).rules);
         assert!(opening.into_iter().all(|rule| rule.op != Op::Read));
     }
 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog::{Ack, Engine, PartitionId};
 
 use crate::changes::{Operator, look};
@@ -14,7 +15,6 @@ use crate::content::{BatchKey, Content};
 use crate::damage;
 use crate::judge::{open_after_crash, small_engine};
 use crate::ledger::Event;
-use crate::random::Random;
 use crate::runtime;
 use crate::setup::{JournalUse, Setup};
 
@@ -209,7 +209,7 @@ impl Stage {
 
     /// The `nth` batch of a producer goes to some partition at some level: says so, and answers
     /// all that the call needs. `None` where the life has offered enough.
-    pub(super) fn offer(&self, random: &mut Random, producer: u32, nth: u32) -> Option<Offer> {
+    pub(super) fn offer(&self, random: &mut Rng, producer: u32, nth: u32) -> Option<Offer> {
         if self.is_over() || !self.has_room() {
             return None;
         }

@@ -11,11 +11,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, thread};
 
+use corelog_io::sim::Rng;
 use corelog::error::AppendError;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, Position, TopicConfig};
 
 use crate::judge::{open_after_crash, small_engine};
-use crate::random::Random;
 use crate::runtime;
 use crate::setup::Setup;
 
@@ -56,11 +56,11 @@ impl Once {
         if data.exists() {
             fs::remove_dir_all(&data)?;
         }
-        let (mut random, mut next, mut repeated) = (Random::new(self.seed), 0, 0);
+        let (mut random, mut next, mut repeated) = (Rng::new(self.seed), 0, 0);
         for _ in 0..self.rounds {
             let mut writer = Command::new(env::current_exe()?)
                 .args(["once", &runtime::flag(), &format!("--write-from={next}")])
-                .args([&format!("--seed={}", random.draw()), "--dir"])
+                .args([&format!("--seed={}", random.next_u64()), "--dir"])
                 .arg(&self.dir)
                 .stdout(Stdio::piped())
                 .spawn()?;
@@ -83,7 +83,7 @@ impl Once {
     }
 
     fn open(&self) -> corelog::Result<(Engine, PartitionId)> {
-        let setup = Setup::draw(&mut Random::new(self.seed));
+        let setup = Setup::draw(&mut Rng::new(self.seed));
         let engine = open_after_crash(&setup.apply(small_engine(&self.dir.join("once"), 1)))?;
         let config = TopicConfig { segment_bytes: 1 << 20, ..TopicConfig::default() };
         let partitions = engine.client().catalog().ensure_topic("once", "once", config).wait()?;

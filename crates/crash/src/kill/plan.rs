@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::random::Random;
+use corelog_io::sim::Rng;
+
 use crate::setup::Setup;
 
 /// When a life is ended.
@@ -48,7 +49,7 @@ pub(super) struct Plan {
 impl Plan {
     /// The plan of `round` in the directory with this seed.
     pub(super) fn draw(seed: u64, round: u64) -> Plan {
-        let mut random = Random::of(&[seed, round]);
+        let mut random = Rng::from_words(&[seed, round]);
         // Opening takes some 20 ms, and ten times as long where the topics are created.
         let opening = Duration::from_millis(if round == 0 { 300 } else { 30 });
         let moment = Moment::draw(&mut random, opening);
@@ -68,7 +69,7 @@ impl Plan {
 
     /// The same round with a drawn setup for each opening.
     pub(super) fn with_journal(seed: u64, round: u64) -> Plan {
-        let (mut plan, mut random) = (Plan::draw(seed, round), Random::of(&[seed, round, 1]));
+        let (mut plan, mut random) = (Plan::draw(seed, round), Rng::from_words(&[seed, round, 1]));
         for life in &mut plan.lives {
             life.setup = Some(Setup::draw(&mut random));
             match &mut life.moment {
@@ -85,13 +86,13 @@ impl Plan {
     }
 }
 
-fn below(random: &mut Random, end: Duration) -> Duration {
+fn below(random: &mut Rng, end: Duration) -> Duration {
     Duration::from_micros(random.below(end.as_micros() as u64))
 }
 
 impl Moment {
     /// Any moment; `opening` is about as long as an opening takes.
-    fn draw(random: &mut Random, opening: Duration) -> Moment {
+    fn draw(random: &mut Rng, opening: Duration) -> Moment {
         let answers = random.between(1, 200);
         match random.below(16) {
             0..=2 => Moment::Opening(below(random, opening)),

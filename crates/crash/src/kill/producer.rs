@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog::calls::{Call, Producer};
 use corelog::error::AppendError;
 use corelog::{Ack, Appended, Client, Engine, PartitionId, ShardContext};
 
 use crate::content::BatchKey;
 use crate::ledger::Event;
-use crate::random::Random;
 
 use super::life::{Offer, Stage};
 
@@ -51,8 +51,8 @@ fn say(stage: &Stage, asked: Asked, answer: Result<Appended, AppendError>) -> bo
     }
 }
 
-fn random_of(stage: &Stage, producer: u32) -> Random {
-    Random::of(&[stage.content.seed(), u64::from(stage.life), u64::from(producer)])
+fn random_of(stage: &Stage, producer: u32) -> Rng {
+    Rng::from_words(&[stage.content.seed(), u64::from(stage.life), u64::from(producer)])
 }
 
 /// One thread, one append at a time; sometimes a flush.
@@ -82,7 +82,7 @@ pub(super) fn blocking(number: u32, client: &Client, stage: &Stage) {
 
 /// A flush promises what this thread was answered before. False where the producer is done.
 fn flush(
-    random: &mut Random,
+    random: &mut Rng,
     client: &Client,
     partition: PartitionId,
     ends: &HashMap<PartitionId, u64>,

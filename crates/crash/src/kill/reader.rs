@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog::error::PollError;
 use corelog::{Client, PartitionId, Poll, Records};
 
 use crate::ledger::Event;
-use crate::random::Random;
 
 use super::life::Stage;
 
@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_micros(300);
 
 /// Polls partitions in turn until the life is over.
 pub(super) fn read(client: &Client, stage: &Stage) {
-    let mut random = Random::of(&[stage.content.seed(), u64::from(stage.life), u64::MAX]);
+    let mut random = Rng::from_words(&[stage.content.seed(), u64::from(stage.life), u64::MAX]);
     let mut ends: HashMap<PartitionId, u64> = HashMap::new();
     while !stage.is_over() {
         let partition = random.pick(&stage.partitions);

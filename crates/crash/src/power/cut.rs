@@ -7,9 +7,10 @@
 
 use std::fmt;
 
+use corelog_io::sim::Rng;
+
 use super::image::Image;
 use super::journal::{Journal, Write};
-use crate::random::Random;
 
 /// How the loose writes fare.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -85,7 +86,7 @@ impl Cut {
         journal: &Journal,
         survives_tearing: impl Fn(u64, &[u8]) -> bool,
     ) -> Image {
-        let mut random = Random::new(self.seed);
+        let mut random = Rng::new(self.seed);
         let flushed = journal.flushed_before(self.place, self.lies);
         let is_safe = |write: &Write<'_>| write.is_safe(flushed);
         let mut writes = journal.writes_before(self.place);
@@ -124,12 +125,12 @@ struct Fate {
 }
 
 impl Fate {
-    fn draw(shape: Shape, loose: u64, random: &mut Random) -> Self {
+    fn draw(shape: Shape, loose: u64, random: &mut Rng) -> Self {
         let kept_percent = random.pick(&[10, 50, 90]);
         Fate { shape, kept_percent, which: random.below(loose + 1), next: 0 }
     }
 
-    fn apply(&mut self, write: &Write<'_>, sector: u64, image: &mut Image, random: &mut Random) {
+    fn apply(&mut self, write: &Write<'_>, sector: u64, image: &mut Image, random: &mut Rng) {
         let number = self.next;
         self.next += 1;
         let kept = match self.shape {
@@ -148,7 +149,7 @@ impl Fate {
     }
 
     /// Keeps any of the aligned pieces of `size` bytes.
-    fn tear(&self, write: &Write<'_>, size: u64, image: &mut Image, random: &mut Random) {
+    fn tear(&self, write: &Write<'_>, size: u64, image: &mut Image, random: &mut Rng) {
         let end = write.at + write.bytes.len() as u64;
         let mut from = write.at;
         while from < end {

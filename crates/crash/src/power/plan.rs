@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog::machine::SyncMethod;
 use corelog::{Ack, PartitionId, TopicConfig};
 
 use crate::content::Content;
-use crate::random::Random;
 use crate::setup::{Setup, journal_content};
 
 /// The engine and its load in one round.
@@ -41,7 +41,7 @@ pub struct Plan {
 impl Plan {
     /// The plan of `seed`.
     pub fn draw(seed: u64, journal: bool) -> Plan {
-        let mut random = Random::of(&[seed, 1]);
+        let mut random = Rng::from_words(&[seed, 1]);
         let content = Content::new(seed).bytes_max(random.pick(&[4 << 10, 30 << 10, 300 << 10]));
         let content = if journal { journal_content(seed) } else { content };
         // A flush makes everything durable that was answered before it, whoever asked for it. So a
@@ -70,7 +70,7 @@ impl Plan {
         if !self.journal {
             return Setup::plain(self.shards);
         }
-        let mut random = Random::of(&[self.content.seed(), 4, life as u64]);
+        let mut random = Rng::from_words(&[self.content.seed(), 4, life as u64]);
         loop {
             let setup = Setup::draw(&mut random);
             if setup.journal_bytes.is_some() || life + 1 < self.lives.len() {
@@ -87,7 +87,7 @@ impl Plan {
 
     /// How the checker opens an image, and then opens it again. `image` tells images apart.
     pub fn checker_setups(&self, image: u64) -> [Setup; 2] {
-        let mut random = Random::of(&[self.content.seed(), 5, image]);
+        let mut random = Rng::from_words(&[self.content.seed(), 5, image]);
         match self.journal {
             true => [Setup::draw(&mut random), Setup::draw(&mut random)],
             false => [Setup::plain(self.shards), Setup::plain(self.shards + 1)],
@@ -108,7 +108,7 @@ impl Plan {
     }
 
     /// The level that an append asks for.
-    pub fn level(&self, random: &mut Random) -> Ack {
+    pub fn level(&self, random: &mut Rng) -> Ack {
         match random.below(100) {
             one if one < self.durable_percent => Ack::Durable,
             one if one < self.durable_percent + self.written_percent => Ack::Written,
@@ -118,7 +118,7 @@ impl Plan {
 }
 
 /// Options with which everything that syncs happens soon: rolls, index entries, growing files.
-fn topic(random: &mut Random, partitions: u32, enforce_fsync: bool) -> TopicConfig {
+fn topic(random: &mut Rng, partitions: u32, enforce_fsync: bool) -> TopicConfig {
     TopicConfig {
         partitions,
         segment_bytes: 1 << 20,

@@ -7,12 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use bytes::Bytes;
 use corelog_testkit::block::{Completion, Medium};
 
 use super::image::Image;
 use super::journal::{Entry, Journal};
-use crate::random::Random;
 
 /// Answers that wait for others wait at most this long.
 const LATE_US: u64 = 400;
@@ -80,7 +80,7 @@ impl Recorder {
         let answering = recording.clone();
         thread::Builder::new()
             .name("answers".to_owned())
-            .spawn(move || answer(&answering, &waiting, Random::new(seed)))?;
+            .spawn(move || answer(&answering, &waiting, Rng::new(seed)))?;
         Ok((Recorder { recording: recording.clone(), answers }, recording))
     }
 }
@@ -88,7 +88,7 @@ impl Recorder {
 /// Answers writes until the file system has ended. What is still unanswered when a flush is read
 /// was not answered before that flush was asked for: the record is exact there. The other way
 /// round a flush may be credited with an answer that was given while it was on its way.
-fn answer(recording: &Recording, waiting: &Receiver<Answer>, mut random: Random) {
+fn answer(recording: &Recording, waiting: &Receiver<Answer>, mut random: Rng) {
     while let Ok(first) = waiting.recv() {
         let mut answers = vec![first];
         if random.once_in(4) {

@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
+
 use super::cut::{Cut, SHAPES, Shape};
 use super::device::{Device, FileSystem};
 use super::image::Image;
@@ -18,7 +20,6 @@ use super::watch::{Ended, Said, Until, watch};
 use crate::history::ACKNOWLEDGED;
 use crate::judge::Verdict;
 use crate::ledger::{Event, Ledger};
-use crate::random::Random;
 use crate::runtime;
 
 /// A process that has not ended after this long never will.
@@ -96,7 +97,7 @@ impl Rig {
                 tally.journal += used;
             }
         }
-        let mut random = Random::of(&[seed, 3]);
+        let mut random = Rng::from_words(&[seed, 3]);
         for _ in 0..self.cuts {
             self.cut(seed, &plan, &recorded, &mut random, tally)?;
         }
@@ -136,7 +137,7 @@ impl Rig {
         seed: u64,
         plan: &Plan,
         recorded: &Recorded,
-        random: &mut Random,
+        random: &mut Rng,
         tally: &mut Tally,
     ) -> Result<(), Failed> {
         let cut = self.draw(recorded, random);
@@ -175,11 +176,11 @@ impl Rig {
 
     /// Draws a cut: most of them right behind an answer or around a flush, where a promise is
     /// youngest, or where much is loose.
-    fn draw(&self, recorded: &Recorded, random: &mut Random) -> Cut {
+    fn draw(&self, recorded: &Recorded, random: &mut Rng) -> Cut {
         let end = recorded.journal.entries().len();
         let promises = recorded.said.promises();
         let flushes: Vec<usize> = recorded.journal.flushes_before(end).collect();
-        let anywhere = |random: &mut Random| random.below(end as u64 + 1) as usize;
+        let anywhere = |random: &mut Rng| random.below(end as u64 + 1) as usize;
         let place = match random.below(8) {
             0..=3 if !promises.is_empty() => random.pick(&promises),
             4 if !flushes.is_empty() => random.pick(&flushes) + random.below(2) as usize,
@@ -194,7 +195,7 @@ impl Rig {
             true => Shape::None,
             false => random.pick(&SHAPES).0,
         };
-        Cut { place: place.min(end), shape, seed: random.draw(), lies: self.lies }
+        Cut { place: place.min(end), shape, seed: random.next_u64(), lies: self.lies }
     }
 
     /// Mounts the image, opens the engine on it and holds it against the ledger.

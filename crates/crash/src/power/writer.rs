@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog::calls::Call;
 use corelog::error::AppendError;
 use corelog::{Ack, Appended, Client, PartitionId, Poll};
@@ -16,7 +17,6 @@ use crate::changes::{Operator, look};
 use crate::content::BatchKey;
 use crate::judge::small_engine;
 use crate::ledger::Event;
-use crate::random::Random;
 use crate::setup::JournalUse;
 use crate::topics::create_topic;
 
@@ -102,9 +102,9 @@ impl Producer<'_> {
     fn run(mut self, life: u32, end: Instant) -> Result<(), String> {
         let partition = self.partition;
         let words = [self.plan.content.seed(), 2, u64::from(life), u64::from(partition.topic)];
-        let mut random = Random::of(&words);
+        let mut random = Rng::from_words(&words);
         random =
-            Random::of(&[random.draw(), u64::from(partition.partition), u64::from(self.number)]);
+            Rng::from_words(&[random.next_u64(), u64::from(partition.partition), u64::from(self.number)]);
         for nth in 0.. {
             if Instant::now() >= end {
                 break;
@@ -141,7 +141,7 @@ impl Producer<'_> {
     }
 
     /// Flushes and asks how far the log has come, or polls its end where that is a promise.
-    fn look(&mut self, random: &mut Random) -> Result<(), String> {
+    fn look(&mut self, random: &mut Rng) -> Result<(), String> {
         let said = |error: &dyn std::error::Error| format!("{}: {error}", self.partition);
         let (partition, client) = (self.partition, self.client);
         if self.enforce_fsync && random.once_in(2) {

@@ -11,11 +11,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog::Engine;
 use corelog::error::{CloseError, OpenError};
 use corelog_format::JOURNAL_DIR;
 
-use crate::random::Random;
 use crate::setup::{JournalUse, Setup};
 
 use super::case::Case;
@@ -41,7 +41,7 @@ const LIVES: u32 = 2;
 pub struct Campaign<'a> {
     specimen: &'a Specimen,
     working: Working,
-    rng: Random,
+    rng: Rng,
     outcome: Outcome,
     failures: Vec<Failure>,
     failures_max: usize,
@@ -94,7 +94,7 @@ impl<'a> Campaign<'a> {
     ) -> io::Result<Campaign<'a>> {
         let working = Working::of(&specimen.dir, scratch)?;
         let outcome = Outcome { journal: specimen.journal_use, ..Outcome::default() };
-        let (rng, failures) = (Random::new(seed), Vec::new());
+        let (rng, failures) = (Rng::new(seed), Vec::new());
         Ok(Campaign { specimen, working, rng, outcome, failures, failures_max })
     }
 
@@ -235,7 +235,7 @@ impl<'a> Campaign<'a> {
             trials.push((case, Trial::new(partition, expect, dumped)));
         }
         // From the case alone, so that replaying it opens the engine in the same ways.
-        let mut setups = Random::of(&of_all.bytes().map(u64::from).collect::<Vec<_>>());
+        let mut setups = Rng::from_words(&of_all.bytes().map(u64::from).collect::<Vec<_>>());
         let has_journals = !self.specimen.journals.is_empty();
         let mut setup = || match (has_journals, of_journal) {
             (false, _) => Setup::plain(1),

@@ -15,9 +15,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use corelog_io::sim::Rng;
 use corelog_format::{JOURNAL_DIR, JOURNAL_RING_AT, SLOT_LEN};
-
-use crate::random::Random;
 
 use super::case::{Case, Harm};
 use super::expect::Expect;
@@ -88,14 +87,14 @@ const ALL: [(What, &str); 15] = [
 ];
 
 /// The `nth` drawn wound. The kinds take turns, so a short run has them all.
-pub(super) fn drawn(specimen: &Specimen, rng: &mut Random, nth: u64) -> Case {
+pub(super) fn drawn(specimen: &Specimen, rng: &mut Rng, nth: u64) -> Case {
     let what = ALL[nth as usize % ALL.len()].0;
     let shard = rng.below(specimen.journals.len() as u64) as usize;
-    Case(Harm::Journal(JournalWound { what, shard, seed: rng.draw() }))
+    Case(Harm::Journal(JournalWound { what, shard, seed: rng.next_u64() }))
 }
 
 /// Many wounds of each kind; none for a specimen without journals.
-pub(super) fn every(specimen: &Specimen, rng: &mut Random) -> Vec<Case> {
+pub(super) fn every(specimen: &Specimen, rng: &mut Rng) -> Vec<Case> {
     let count = 32 * ALL.len() * specimen.journals.len();
     (0..count as u64).map(|nth| drawn(specimen, rng, nth)).collect()
 }
@@ -148,7 +147,7 @@ impl JournalWound {
     }
 
     /// The record that is aimed at. A closed journal has none.
-    fn target<'a>(&self, specimen: &'a Specimen, rng: &mut Random) -> Option<&'a Record> {
+    fn target<'a>(&self, specimen: &'a Specimen, rng: &mut Rng) -> Option<&'a Record> {
         let records = &self.of(specimen).records;
         let is_meant = |record: &&Record| {
             let batches = &specimen.partitions[record.partition].batches;
@@ -170,7 +169,7 @@ impl JournalWound {
     /// The file afterwards.
     fn wounded(&self, specimen: &Specimen) -> Vec<u8> {
         let mut bytes = self.of(specimen).bytes.to_vec();
-        let (mut rng, ring) = (Random::new(self.seed), RING_AT..bytes.len());
+        let (mut rng, ring) = (Rng::new(self.seed), RING_AT..bytes.len());
         let target = self.target(specimen, &mut rng);
         let mut within = |range: Range<usize>| range.start + rng.below(range.len() as u64) as usize;
         let aimed = match (self.what, target) {

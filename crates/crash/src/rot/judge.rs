@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
+use corelog_io::sim::Rng;
 use corelog::error::{AppendError, ControlError, FailureReason, PollError, Unavailable, storage};
 use corelog::stats::{OpenDamage, OpenReport};
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, Poll};
 use corelog_format::BATCH_HEADER_LEN;
-
-use crate::random::Random;
 
 use super::dumped::Dumped;
 use super::expect::Expect;
@@ -102,7 +101,7 @@ impl<'a> Trial<'a> {
         client: &Client,
         dir: &Path,
         opening: &Opening<'_>,
-        rng: &mut Random,
+        rng: &mut Rng,
     ) -> Result<(), Broken> {
         let is_doubt = |damage: &OpenDamage| self.is_in_doubt && *damage == OpenDamage::Journal;
         match opening {
@@ -266,7 +265,7 @@ impl<'a> Trial<'a> {
     }
 
     /// Numbers, in what is owed, of batches to look up by time: next to the harm, and some others.
-    fn times(&self, rng: &mut Random) -> BTreeSet<usize> {
+    fn times(&self, rng: &mut Rng) -> BTreeSet<usize> {
         let last = match self.owed.len().checked_sub(1) {
             Some(last) => last,
             None => return BTreeSet::new(),

@@ -9,10 +9,9 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
+use corelog_io::sim::Rng;
 use corelog_format::{Manifest, SLOT_LEN, Slot, segment_file_name};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
-
-use crate::random::Random;
 
 use super::case::{Case, Harm};
 use super::expect::Expect;
@@ -110,7 +109,7 @@ const ONS: [(On, &str); 5] = [
 ];
 
 /// A drawn one, of a partition's files or of the engine's.
-pub(super) fn drawn(specimen: &Specimen, rng: &mut Random, of_engine: bool) -> Case {
+pub(super) fn drawn(specimen: &Specimen, rng: &mut Rng, of_engine: bool) -> Case {
     loop {
         let (what, _, ons) = rng.pick(&ALL);
         let on = rng.pick(ons);
@@ -118,20 +117,20 @@ pub(super) fn drawn(specimen: &Specimen, rng: &mut Random, of_engine: bool) -> C
         let is_rare = what == HugeBehind && !rng.once_in(16);
         if (on == On::Engine) == of_engine && !is_rare {
             let partition = rng.below(specimen.partitions.len() as u64) as usize;
-            let (segment, place) = (rng.below(3) as usize, rng.draw());
+            let (segment, place) = (rng.below(3) as usize, rng.next_u64());
             return Case(Harm::Misplaced(Misplaced { what, on, partition, segment, place }));
         }
     }
 }
 
 /// All of them, once for each partition and segment.
-pub(super) fn every(specimen: &Specimen, rng: &mut Random, of_engine: bool) -> Vec<Case> {
+pub(super) fn every(specimen: &Specimen, rng: &mut Rng, of_engine: bool) -> Vec<Case> {
     let mut cases = Vec::new();
     for (what, _, ons) in ALL {
         for on in ons.iter().copied().filter(|on| (*on == On::Engine) == of_engine) {
             let partitions = if of_engine { 1 } else { specimen.partitions.len() };
             for (partition, segment) in (0..partitions).flat_map(|p| (0..3).map(move |s| (p, s))) {
-                let place = rng.draw();
+                let place = rng.next_u64();
                 let one = Misplaced { what, on, partition, segment, place };
                 cases.push(Case(Harm::Misplaced(one)));
             }
@@ -241,9 +240,9 @@ impl Misplaced {
             Cut => truncate(&path, self.place % len()?.max(1)),
             Zeros => truncate(&path, len()? + 1 + self.place % 20_000),
             Garbage => {
-                let mut rng = Random::new(self.place);
+                let mut rng = Rng::new(self.place);
                 let count = 1 + self.place % 20_000;
-                let bytes: Vec<u8> = (0..count).map(|_| 1 | rng.draw() as u8).collect();
+                let bytes: Vec<u8> = (0..count).map(|_| 1 | rng.next_u64() as u8).collect();
                 OpenOptions::new().append(true).open(path)?.write_all(&bytes)
             }
             Directory => replaced(&path, |path| fs::create_dir(path)),

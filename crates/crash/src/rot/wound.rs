@@ -7,9 +7,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use corelog_io::sim::Rng;
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN, SLOT_LEN};
-
-use crate::random::Random;
 
 use super::case::{Case, Harm};
 use super::expect::Expect;
@@ -96,7 +95,7 @@ impl fmt::Display for Wound {
 }
 
 /// A drawn wound of a partition.
-pub(super) fn drawn(specimen: &Specimen, rng: &mut Random) -> io::Result<Case> {
+pub(super) fn drawn(specimen: &Specimen, rng: &mut Rng) -> io::Result<Case> {
     let partition = one_of(&specimen.partitions, rng);
     let (segment, len) = rng.pick(&partition.logs);
     let batch = loop {
@@ -134,7 +133,7 @@ pub(super) fn drawn(specimen: &Specimen, rng: &mut Random) -> io::Result<Case> {
 }
 
 /// A drawn wound of one of the engine's own files.
-pub(super) fn drawn_of_engine(specimen: &Specimen, rng: &mut Random) -> io::Result<Case> {
+pub(super) fn drawn_of_engine(specimen: &Specimen, rng: &mut Rng) -> io::Result<Case> {
     let file = PathBuf::from(rng.pick(&ENGINE_FILES));
     let len = fs::metadata(specimen.dir.join(&file))?.len();
     let byte = match (file.as_os_str() == "clock", rng.below(2)) {
@@ -153,7 +152,7 @@ pub(super) fn drawn_of_engine(specimen: &Specimen, rng: &mut Random) -> io::Resu
     Ok(case(file, byte, sector, rng))
 }
 
-fn case(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Random) -> Case {
+fn case(file: PathBuf, byte: u64, sector: Option<()>, rng: &mut Rng) -> Case {
     Case(Harm::Wound(match sector {
         Some(()) => Wound::Sector { file, sector: byte / SECTOR },
         None => Wound::Bit { file, byte, bit: rng.below(8) as u8 },
@@ -208,7 +207,7 @@ pub(super) fn every(specimen: &Specimen) -> io::Result<Vec<Case>> {
 
 /// Every bit of the clock record's fields and of the lock file, every sector of all three of the
 /// engine's own files, and one bit of each byte of the catalog that holds something.
-pub(super) fn every_of_engine(specimen: &Specimen, rng: &mut Random) -> io::Result<Vec<Case>> {
+pub(super) fn every_of_engine(specimen: &Specimen, rng: &mut Rng) -> io::Result<Vec<Case>> {
     let mut cases = Vec::new();
     for name in ENGINE_FILES {
         let (file, held) = (PathBuf::from(name), fs::read(specimen.dir.join(name))?);
@@ -232,6 +231,6 @@ pub(super) fn every_of_engine(specimen: &Specimen, rng: &mut Random) -> io::Resu
     Ok(cases)
 }
 
-fn one_of<'a, T>(items: &'a [T], rng: &mut Random) -> &'a T {
+fn one_of<'a, T>(items: &'a [T], rng: &mut Rng) -> &'a T {
     &items[rng.below(items.len() as u64) as usize]
 }

@@ -1,10 +1,11 @@
 //! Admission: what it accepts, what it refuses and how it says so, and what stamping writes.
 
+use corelog_io::sim::Rng;
 use corelog_format::{
     Admitted, FormatError, FormatErrorKind as Kind, UnverifiedBatch, admit, admit_with,
 };
 
-use super::make::{self, Random, SMALL_FRAME_1 as FRAME_1, frame_starts, put_u32, put_u64, reseal};
+use super::make::{self, SMALL_FRAME_1 as FRAME_1, frame_starts, put_u32, put_u64, reseal};
 
 /// A change to the small batch, and the refusal it has to meet.
 struct Case {
@@ -169,7 +170,7 @@ fn what_a_producer_put_into_the_owners_fields_is_overwritten() {
 
 #[test]
 fn a_stamped_batch_verifies_and_keeps_its_frames() {
-    let mut random = Random(1);
+    let mut random = Rng::new(1);
     for round in 0..100 {
         let sent = make::random(&mut random, 100);
         let mut admitted = admit(&sent).expect("a good batch");
@@ -228,7 +229,7 @@ fn the_worked_example_comes_out_to_the_byte() {
 
 #[test]
 fn scratch_is_reused_and_leaves_nothing_behind() {
-    let mut random = Random(7);
+    let mut random = Rng::new(7);
     let mut scratch = Vec::new();
     for _ in 0..50 {
         let sent = make::random(&mut random, 60);

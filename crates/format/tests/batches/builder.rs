@@ -1,11 +1,12 @@
 //! The producer's builder: what it writes, what it refuses, and that a refusal changes nothing.
 
+use corelog_io::sim::Rng;
 use corelog_format::{
     BATCH_BYTES_MAX, BatchBuilder, BuildError, FormatErrorKind, HeaderValue, Message,
     USER_HEADERS_BYTES_MAX, UnverifiedBatch, UserHeadersBuilder, admit,
 };
 
-use super::make::{self, Random};
+use super::make;
 
 #[test]
 fn the_batchs_time_is_the_earliest_messages() {
@@ -138,7 +139,7 @@ fn a_used_builder_builds_like_a_new_one() {
     let mut reused = BatchBuilder::with_capacity(1 << 16);
     let mut out = Vec::new();
     for seed in 1..40 {
-        let expected = make::random(&mut Random(seed), 30);
+        let expected = make::random(&mut Rng::new(seed), 30);
         let batch = UnverifiedBatch::new(&expected).and_then(UnverifiedBatch::verify);
         let batch = batch.expect("a good batch");
         for frame in batch.frames() {

@@ -1,12 +1,13 @@
 //! Damaged segments: every one ends in one `Torn`, `Corrupt` or `End` where the last whole batch
 //! does, and nothing before it is lost. The shapes are those in which other logs have failed.
 
+use corelog_io::sim::Rng;
 use corelog_format::{Expect, FormatErrorKind as Kind, Step, scan};
 
-use super::make::{self, Random, put_u32, put_u64, reseal};
+use super::make::{self, put_u32, put_u64, reseal};
 
 /// A segment of `count` batches and where each begins; the last entry is its end.
-pub(crate) fn segment(random: &mut Random, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
+pub(crate) fn segment(random: &mut Rng, count: u64, messages_max: u64) -> (Vec<u8>, Vec<usize>) {
     let (mut file, mut starts, mut offset) = (Vec::new(), vec![0], 100);
     for index in 0..count {
         let batch = make::stamped(make::random(random, messages_max), 3, offset, 1000 + index);
@@ -44,7 +45,7 @@ fn outcome(file: &[u8], durable_to: u64) -> (usize, Step<'_>) {
 /// and without zeros that were allocated behind it.
 #[test]
 fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
-    let mut random = Random(5);
+    let mut random = Rng::new(5);
     let (head, starts) = segment(&mut random, 2, 8);
     let mut builder = corelog_format::BatchBuilder::new();
     for _ in 0..10 {
@@ -63,7 +64,7 @@ fn any_missing_pages_of_the_last_batch_are_a_torn_tail() {
         assert!(pages.len() >= 5, "the batch spans several pages");
         let subsets = if page == 4096 { 1 << pages.len() } else { 4000 };
         for subset in 1..subsets {
-            let lost = if page == 4096 { subset } else { random.next() | 1 << (subset % 36) };
+            let lost = if page == 4096 { subset } else { random.next_u64() | 1 << (subset % 36) };
             let mut file = whole.clone();
             for (index, page_index) in pages.clone().enumerate() {
                 if lost >> index & 1 == 1 {
@@ -101,7 +102,7 @@ fn end_of(step: Step<'_>) -> Option<u64> {
 /// checksum left as it was and made right.
 #[test]
 fn garbage_lengths_are_a_torn_tail() {
-    let (head, starts) = segment(&mut Random(8), 2, 6);
+    let (head, starts) = segment(&mut Rng::new(8), 2, 6);
     let start = starts[1];
     let room = (head.len() - start) as u64;
     let lengths = [
@@ -142,7 +143,7 @@ fn garbage_lengths_are_a_torn_tail() {
 /// REC-8 for the count: it decides nothing before it was held against the length.
 #[test]
 fn garbage_counts_are_a_torn_tail() {
-    let (head, starts) = segment(&mut Random(9), 2, 6);
+    let (head, starts) = segment(&mut Rng::new(9), 2, 6);
     let start = starts[1];
     let count = make::u32_at(&head, start + 48);
     for found in [0, count - 1, count + 1, 0x7fff_ffff, 1 << 31, u32::MAX] {
@@ -187,7 +188,7 @@ fn a_batch_of_no_messages_is_none_and_of_one_empty_message_is_one() {
 /// REC-35: a file cut at every byte, alone and with zeros behind the cut.
 #[test]
 fn a_file_cut_anywhere_keeps_what_is_whole() {
-    let (file, starts) = segment(&mut Random(35), 3, 3);
+    let (file, starts) = segment(&mut Rng::new(35), 3, 3);
     for cut in 0..=file.len() {
         let whole = starts.iter().filter(|&&start| start <= cut).count() - 1;
         let (batches, last) = outcome(&file[..cut], 0);
@@ -212,7 +213,7 @@ fn a_file_cut_anywhere_keeps_what_is_whole() {
 /// Zeros, then something: the end was not clean, and the tail begins at the first zero.
 #[test]
 fn zeros_followed_by_anything_are_a_torn_tail() {
-    let (file, _) = segment(&mut Random(4), 2, 3);
+    let (file, _) = segment(&mut Rng::new(4), 2, 3);
     for zeros in [1, 255, 256, 257, 4096, 300_000] {
         for follower in [&[1][..], &file] {
             let mut bytes = file.clone();
@@ -235,7 +236,7 @@ fn zeros_followed_by_anything_are_a_torn_tail() {
 /// Damage is corruption below what was durable, and a torn tail from there on.
 #[test]
 fn what_was_durable_decides_the_word() {
-    let (file, starts) = segment(&mut Random(6), 4, 5);
+    let (file, starts) = segment(&mut Rng::new(6), 4, 5);
     let damaged = starts[2];
     let mut broken = file.clone();
     broken[damaged + 256 + 8] ^= 1;
@@ -258,7 +259,7 @@ fn what_was_durable_decides_the_word() {
 /// The end is no end where more was durable: a file that lost its tail, or zeros in its place.
 #[test]
 fn what_was_durable_and_is_missing_is_corruption() {
-    let (file, starts) = segment(&mut Random(6), 4, 5);
+    let (file, starts) = segment(&mut Rng::new(6), 4, 5);
     let cut = starts[2];
     let mut zeroed = file[..cut].to_vec();
     zeroed.resize(file.len(), 0);
@@ -284,7 +285,7 @@ fn what_was_durable_and_is_missing_is_corruption() {
 /// is lost that stands before the damage.
 #[test]
 fn random_damage_never_costs_what_stands_before_it() {
-    let mut random = Random(22);
+    let mut random = Rng::new(22);
     let mut torn = 0;
     for round in 0..10_000 {
         let (mut file, starts) = segment(&mut random, 1 + round % 4, 3);

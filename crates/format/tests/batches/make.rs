@@ -3,26 +3,7 @@
 
 use corelog_format::checksum::xxh3;
 use corelog_format::{BatchBuilder, HeaderValue, Message, admit};
-
-/// Deterministic random numbers (xorshift64).
-pub(crate) struct Random(pub(crate) u64);
-
-impl Random {
-    pub(crate) fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    pub(crate) fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    pub(crate) fn bytes(&mut self, length: usize) -> Vec<u8> {
-        (0..length).map(|_| self.next() as u8).collect()
-    }
-}
+use corelog_io::sim::Rng;
 
 /// Where frame 1 of the small batch begins: behind 48 + 17 bytes of payload + 28 of headers.
 pub(crate) const SMALL_FRAME_1: usize = 349;
@@ -39,7 +20,7 @@ pub(crate) fn small() -> Vec<u8> {
 }
 
 /// A batch of 1 to `messages_max` messages of every shape: empty payloads, long ones, headers.
-pub(crate) fn random(random: &mut Random, messages_max: u64) -> Vec<u8> {
+pub(crate) fn random(random: &mut Rng, messages_max: u64) -> Vec<u8> {
     let mut builder = BatchBuilder::new();
     for _ in 0..=random.below(messages_max) {
         let length = match random.below(4) {
@@ -49,9 +30,9 @@ pub(crate) fn random(random: &mut Random, messages_max: u64) -> Vec<u8> {
             _ => random.below(3000),
         };
         let payload = random.bytes(length as usize);
-        let number = HeaderValue::Int64(random.next() as i64);
+        let number = HeaderValue::Int64(random.next_u64() as i64);
         let headers = [("number", number), ("raw", HeaderValue::Raw(&[9; 20]))];
-        let id = u128::from(random.below(3)) * u128::from(random.next());
+        let id = u128::from(random.below(3)) * u128::from(random.next_u64());
         let headers = &headers[..random.below(3) as usize];
         let origin = 1_700_000_000_000_000 + random.below(4_000_000_000);
         let message = Message::new(&payload).id(id).origin_timestamp(origin).headers(headers);

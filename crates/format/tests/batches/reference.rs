@@ -3,12 +3,13 @@
 //! crate lets through: no messages, any `offset_delta`, user headers it does not parse, and bytes
 //! after the batch.
 
+use corelog_io::sim::Rng;
 use corelog_format::{Batch, FormatError, UnverifiedBatch};
 use iggy_binary_protocol::batch::{
     BatchIntegrity, BatchRef, decode_batch_slice, decode_batch_slice_with,
 };
 
-use super::make::{self, Random, frame_starts, put_u32, put_u64, reseal, u32_at};
+use super::make::{self, frame_starts, put_u32, put_u64, reseal, u32_at};
 
 /// Whether the specification refuses what the reference implementation lets through. Walks the
 /// bytes on its own; only asked where the reference accepts, so the lengths are right.
@@ -68,19 +69,19 @@ fn same_content(ours: &Batch<'_>, theirs: &BatchRef<'_>) {
 }
 
 /// One change of the kind that hostile or broken peers make.
-fn mutate(batch: &mut Vec<u8>, random: &mut Random) {
+fn mutate(batch: &mut Vec<u8>, random: &mut Rng) {
     let starts = frame_starts(batch);
-    let pick = |random: &mut Random| match starts.len() as u64 {
+    let pick = |random: &mut Rng| match starts.len() as u64 {
         0 => 256,
         count => starts[random.below(count) as usize],
     };
-    let near = |value: u32, random: &mut Random| match random.below(6) {
+    let near = |value: u32, random: &mut Rng| match random.below(6) {
         0 => 0,
         1 => u32::MAX,
         2 => value.wrapping_add(1),
         3 => value.wrapping_sub(1),
         4 => value ^ (1 << random.below(32)),
-        _ => random.next() as u32,
+        _ => random.next_u64() as u32,
     };
     if batch.len() < 304 {
         batch.extend_from_slice(&random.bytes(304));
@@ -97,7 +98,7 @@ fn mutate(batch: &mut Vec<u8>, random: &mut Random) {
         }
         2 => {
             let field = [0, 8, 16, 24][random.below(4) as usize];
-            put_u64(batch, field, random.next());
+            put_u64(batch, field, random.next_u64());
         }
         3 => batch[52 + random.below(204) as usize] = random.below(2) as u8,
         4..=6 => {
@@ -124,7 +125,7 @@ fn mutate(batch: &mut Vec<u8>, random: &mut Random) {
 }
 
 /// Keeps the frame's length and moves the border inside: what was payload is now user headers.
-fn move_bytes_between_payload_and_headers(batch: &mut [u8], frame: usize, random: &mut Random) {
+fn move_bytes_between_payload_and_headers(batch: &mut [u8], frame: usize, random: &mut Rng) {
     if frame + 48 > batch.len() {
         return;
     }
@@ -135,7 +136,7 @@ fn move_bytes_between_payload_and_headers(batch: &mut [u8], frame: usize, random
 }
 
 /// Takes a frame out or doubles it; the header's numbers follow half of the time.
-fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Random) {
+fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Rng) {
     let starts = frame_starts(batch);
     let Some(place) = starts.iter().position(|&start| start == frame) else { return };
     let end = starts.get(place + 1).copied().unwrap_or(batch.len());
@@ -157,7 +158,7 @@ fn drop_or_repeat_a_frame(batch: &mut Vec<u8>, frame: usize, random: &mut Random
 
 #[test]
 fn both_judge_changed_batches_alike() {
-    let mut random = Random(0x5eed);
+    let mut random = Rng::new(0x5eed);
     let (mut accepted, mut refused, mut passed) = (0, 0, 0);
     for round in 0..40_000_u64 {
         let sent = make::random(&mut random, 4);
@@ -205,7 +206,7 @@ fn layouts_agree(batch: &[u8], round: u64) {
 
 #[test]
 fn both_read_our_slices_alike() {
-    let mut random = Random(21);
+    let mut random = Rng::new(21);
     for _ in 0..200 {
         let stored = make::stamped(make::random(&mut random, 20), 1, 500, 9);
         let batch = ours(&stored).expect("a good batch");

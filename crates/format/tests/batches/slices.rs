@@ -1,8 +1,9 @@
 //! Slices: put together they are batches, and nothing but the header is new.
 
+use corelog_io::sim::Rng;
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchBuilder, Message, UnverifiedBatch};
 
-use super::make::{self, Random, SMALL_FRAME_1, put_u32, reseal};
+use super::make::{self, SMALL_FRAME_1, put_u32, reseal};
 
 fn verified(bytes: &[u8]) -> Batch<'_> {
     UnverifiedBatch::new(bytes).and_then(UnverifiedBatch::verify).expect("a good batch")
@@ -10,7 +11,7 @@ fn verified(bytes: &[u8]) -> Batch<'_> {
 
 #[test]
 fn every_range_is_a_batch_of_its_own() {
-    let mut random = Random(3);
+    let mut random = Rng::new(3);
     for _ in 0..6 {
         let stored = make::stamped(make::random(&mut random, 12), 5, 1000, 77);
         let batch = verified(&stored);
@@ -44,7 +45,7 @@ fn every_range_is_a_batch_of_its_own() {
 
 #[test]
 fn a_slice_of_a_slice_is_the_same_slice() {
-    let stored = make::stamped(make::random(&mut Random(11), 40), 5, 1000, 77);
+    let stored = make::stamped(make::random(&mut Rng::new(11), 40), 5, 1000, 77);
     let count = verified(&stored).header().message_count;
     assert!(count > 6, "the seed gives a batch that is long enough");
     let outer = verified(&stored).slice(2..count).expect("a good range");

@@ -1,9 +1,10 @@
 //! Whatever windows the scan is fed, it says the same as over the whole file at once.
 
+use corelog_io::sim::Rng;
 use corelog_format::{BATCH_BYTES_MAX, Findings, FormatError, FormatErrorKind, Scan, Step, scan};
 
 use super::damage::{place, segment};
-use super::make::{Random, put_u64};
+use super::make::{put_u64};
 
 /// A step without its borrow.
 #[derive(Debug, PartialEq)]
@@ -57,7 +58,7 @@ fn fed(file: &[u8], durable_to: u64, mut choose: impl FnMut(u64) -> u64) -> Vec<
 }
 
 /// A segment as crashes leave it: clean, cut, zero-padded, overwritten, with another behind it.
-fn left_behind(random: &mut Random) -> Vec<u8> {
+fn left_behind(random: &mut Rng) -> Vec<u8> {
     let count = random.below(5);
     let (mut file, starts) = segment(random, count, 6);
     match random.below(7) {
@@ -74,7 +75,7 @@ fn left_behind(random: &mut Random) -> Vec<u8> {
         }
         5 if count > 0 => {
             let start = starts[random.below(count) as usize];
-            let length = random.next() >> random.below(64);
+            let length = random.next_u64() >> random.below(64);
             put_u64(&mut file, start + 32, length);
         }
         _ => {
@@ -87,7 +88,7 @@ fn left_behind(random: &mut Random) -> Vec<u8> {
 
 #[test]
 fn random_windows_say_what_the_whole_file_says() {
-    let mut random = Random(0x77);
+    let mut random = Rng::new(0x77);
     let mut ends = [0; 3];
     for round in 0..1_500 {
         let file = left_behind(&mut random);
@@ -104,7 +105,7 @@ fn random_windows_say_what_the_whole_file_says() {
             other => panic!("{other:?}"),
         }
         assert_eq!(fed(&file, durable_to, |need| need), whole, "round {round}, as asked");
-        let mut sizes = Random(round + 1);
+        let mut sizes = Rng::new(round + 1);
         let most = 1 + sizes.below(20_000);
         let some = fed(&file, durable_to, |need| need.max(sizes.below(most)));
         assert_eq!(some, whole, "round {round}, at least what was asked");
@@ -121,7 +122,7 @@ fn random_windows_say_what_the_whole_file_says() {
 /// The header is asked for first; a length in it is believed only as far as the file goes.
 #[test]
 fn what_is_asked_for_is_bounded_by_the_file() {
-    let (mut file, _) = segment(&mut Random(2), 1, 4);
+    let (mut file, _) = segment(&mut Rng::new(2), 1, 4);
     let length = file.len() as u64;
     let mut scan = Scan::new(0, length, 0, place());
     assert!(matches!(scan.next(&[]), Step::NeedBytes { len: 256 }));
@@ -141,7 +142,7 @@ fn what_is_asked_for_is_bounded_by_the_file() {
 /// A scan that begins inside of a file, as after an index entry, counts positions from its start.
 #[test]
 fn a_scan_may_begin_at_any_batch() {
-    let (file, starts) = segment(&mut Random(12), 4, 4);
+    let (file, starts) = segment(&mut Rng::new(12), 4, 4);
     for (index, &start) in starts.iter().enumerate() {
         let mut scan = Scan::new(start as u64, file.len() as u64, 0, Default::default());
         for &expected in &starts[index..starts.len() - 1] {
@@ -156,7 +157,7 @@ fn a_scan_may_begin_at_any_batch() {
 /// Bytes behind the file's end are none of its business, and a start behind it is its end.
 #[test]
 fn the_files_end_is_the_end_of_every_window() {
-    let (file, starts) = segment(&mut Random(13), 2, 4);
+    let (file, starts) = segment(&mut Rng::new(13), 2, 4);
     let mut scan = Scan::new(0, starts[1] as u64, 0, place());
     assert!(matches!(scan.next(&file), Step::Batch { .. }));
     let rest = &file[starts[1]..];

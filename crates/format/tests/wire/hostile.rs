@@ -2,29 +2,10 @@
 //! what is accepted says exactly what its bytes say.
 
 use corelog_format::{FormatError, OptionsBlock, UserHeaders};
+use corelog_io::sim::Rng;
 
 use super::codecs::{self, CODECS, Codec};
 use super::rows;
-
-/// Deterministic random numbers (xorshift64).
-struct Random(u64);
-
-impl Random {
-    fn next(&mut self) -> u64 {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        self.0
-    }
-
-    fn below(&mut self, bound: u64) -> u64 {
-        self.next() % bound
-    }
-
-    fn bytes(&mut self, length: usize) -> Vec<u8> {
-        (0..length).map(|_| self.next() as u8).collect()
-    }
-}
 
 /// Decodes; an error must point into the input, and accepted bytes must come back the same.
 fn probe(codec: &Codec, bytes: &[u8]) -> Result<(), FormatError> {
@@ -89,7 +70,7 @@ fn every_flipped_bit_is_refused_or_read_as_it_stands() {
 
 #[test]
 fn random_bytes_are_read_by_every_decoder() {
-    let mut random = Random(0x51f3);
+    let mut random = Rng::new(0x51f3);
     let mut accepted = [0; CODECS.len()];
     for _ in 0..40_000 {
         let length = random.below(24) as usize;
@@ -128,7 +109,7 @@ fn block_is_good(mut bytes: &[u8], typed: bool) -> bool {
 }
 
 /// A block that is nearly right: mostly good fields, small breaks here and there.
-fn nearly_a_block(random: &mut Random) -> Vec<u8> {
+fn nearly_a_block(random: &mut Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for index in 0..random.below(7) {
         let length = random.below(20) as u32 + u32::from(random.below(12) != 0);
@@ -149,7 +130,7 @@ fn nearly_a_block(random: &mut Random) -> Vec<u8> {
 
 #[test]
 fn blocks_are_judged_as_the_specification_reads() {
-    let mut random = Random(0xb10c);
+    let mut random = Rng::new(0xb10c);
     let (mut structures, mut typed) = (0, 0);
     for _ in 0..50_000 {
         let bytes = nearly_a_block(&mut random);

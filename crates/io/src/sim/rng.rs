@@ -14,12 +14,26 @@ impl Rng {
     }
 
     /// The next 64 bits.
+    #[inline]
     pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.state;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         z ^ (z >> 31)
+    }
+
+    /// A generator that is a function of all `words`, and differs for each list of them.
+    pub fn from_words(words: &[u64]) -> Self {
+        let start = Rng::new(words.len() as u64);
+        words.iter().fold(start, |mut rng, word| Rng::new(rng.next_u64() ^ word))
+    }
+
+    /// A vector of `len` random bytes.
+    pub fn bytes(&mut self, len: usize) -> Vec<u8> {
+        let mut bytes = vec![0; len];
+        self.fill(&mut bytes);
+        bytes
     }
 
     /// Fills `bytes` with the next numbers, eight bytes each.
@@ -66,6 +80,26 @@ impl Rng {
         self.below(out_of) < of
     }
 
+    /// True in one of `cases` cases.
+    pub fn once_in(&mut self, cases: u64) -> bool {
+        self.chance(1, cases)
+    }
+
+    /// One of `choices`.
+    ///
+    /// # Panics
+    /// If there are none.
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.index(choices.len())]
+    }
+
+    /// Puts `items` into a random order.
+    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+        for last in 1..items.len() {
+            items.swap(last, self.index(last + 1));
+        }
+    }
+
     /// A generator for a part of the work, so that what one part draws does not move the others.
     pub fn fork(&mut self) -> Rng {
         Rng::new(self.next_u64())
@@ -82,6 +116,20 @@ mod tests {
         let mut rng = Rng::new(0);
         assert_eq!(rng.next_u64(), 0xe220_a839_7b1d_cdaf);
         assert_eq!(rng.next_u64(), 0x6e78_9e6a_a1b9_65f4);
+    }
+
+    #[test]
+    fn similar_lists_of_words_give_different_sequences() {
+        let lists: [&[u64]; 5] = [&[], &[0], &[1], &[0, 0], &[0, 1]];
+        let all = lists.map(|words| Rng::from_words(words).next_u64());
+        for (at, one) in all.iter().enumerate() {
+            assert!(!all[at + 1..].contains(one), "{all:x?}");
+        }
+    }
+
+    #[test]
+    fn a_length_that_is_not_a_multiple_of_eight_is_filled_to_its_end() {
+        assert_eq!(Rng::new(7).bytes(24)[..21], Rng::new(7).bytes(21));
     }
 
     #[test]

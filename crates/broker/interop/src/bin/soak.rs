@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog_interop::{
     Endpoint, Node, cpu_seconds, directory_for_data, id, memory, program, until_async,
 };
@@ -109,14 +110,14 @@ async fn produce(
     fixed: Option<u64>,
 ) {
     let to = Partitioning::partition_id(partition);
-    let mut state = u64::from(partition) + 1;
+    let mut rng = Rng::new(partition.into());
     let mut next = 0;
     while Instant::now() < until {
         if next - progress.seen.load(Ordering::Relaxed) > BEHIND_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
             continue;
         }
-        let count = fixed.unwrap_or_else(|| 1 + random(&mut state) % 200);
+        let count = fixed.unwrap_or_else(|| rng.between(1, 200));
         let message = |number| {
             let payload = payload(partition, number);
             IggyMessage::builder().payload(payload.into()).build().unwrap()
@@ -128,7 +129,7 @@ async fn produce(
         next += count;
         progress.sent.store(next, Ordering::Relaxed);
         if fixed.is_none() {
-            tokio::time::sleep(Duration::from_micros(random(&mut state) % 8000)).await;
+            tokio::time::sleep(Duration::from_micros(rng.below(8000))).await;
         }
     }
     progress.is_sent.store(true, Ordering::Release);
@@ -158,18 +159,10 @@ async fn consume(client: IggyClient, partition: u32, progress: Arc<Progress>) {
 }
 
 fn payload(partition: u32, number: u64) -> Vec<u8> {
-    let mut state = (u64::from(partition) << 48 | number) + 1;
-    let len = 1 + (random(&mut state) % 2000) as usize;
-    let word = random(&mut state).to_le_bytes();
+    let mut rng = Rng::new(u64::from(partition) << 48 | number);
+    let len = 1 + rng.index(2000);
+    let word = rng.next_u64().to_le_bytes();
     word.iter().copied().cycle().take(len).collect()
-}
-
-/// xorshift64
-fn random(state: &mut u64) -> u64 {
-    *state ^= *state << 13;
-    *state ^= *state >> 7;
-    *state ^= *state << 17;
-    *state >> 8
 }
 
 /// What the broker has at one time.

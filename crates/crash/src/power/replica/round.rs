@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{fmt, fs};
 
+use corelog_io::sim::Rng;
 use clap::ValueEnum;
 
 use super::process::{COMPLETE, INCOMPLETE};
@@ -19,7 +20,6 @@ use crate::power::machine::Trouble;
 use crate::power::recorder::Recording;
 use crate::power::round::{Failed, PATIENCE, Rig};
 use crate::power::watch::{Until, watch};
-use crate::random::Random;
 use crate::runtime;
 
 /// The file that describes a saved image: the fields of [`Case`].
@@ -66,7 +66,7 @@ pub fn round(rig: &Rig, seed: u64, tally: &mut Tally) -> Result<(), Failed> {
     let (journal, acknowledged) = record(rig, seed, steps.len())?;
     let is_append = |number: &usize| matches!(steps[*number], Step::Append(_));
     let (appends, others): (Vec<usize>, Vec<usize>) = (1..steps.len()).partition(is_append);
-    let mut random = Random::of(&[seed, 5]);
+    let mut random = Rng::from_words(&[seed, 5]);
     // Each lap cuts during and after every other step, and during and after one append.
     let per_lap = 2 * (others.len() + 1);
     for nth in 0..rig.cuts {
@@ -81,7 +81,7 @@ pub fn round(rig: &Rig, seed: u64, tally: &mut Tally) -> Result<(), Failed> {
             (_, 0) => (flushes[flushes.len() / 2], random.pick(&SHAPES).0),
             _ => (random.pick(&flushes) + random.below(2) as usize, random.pick(&SHAPES).0),
         };
-        let cut = Cut { place, shape, seed: random.draw(), lies: rig.lies };
+        let cut = Cut { place, shape, seed: random.next_u64(), lies: rig.lies };
         let image = cut.leaves(&rig.pristine, &journal, |at, b| rig.fs.survives_tearing(at, b));
         let done = acknowledged.partition_point(|at| *at <= place);
         let is_running = done < steps.len() && acknowledged[done - 1] < place;

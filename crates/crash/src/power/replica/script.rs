@@ -1,9 +1,8 @@
 //! The steps of a replica's recording and the log after each, as a function of the seed.
 
+use corelog_io::sim::Rng;
 use corelog::replication::stamp;
 use corelog::{Ack, BatchBuilder, Message, PartitionId};
-
-use crate::random::Random;
 
 pub(super) const ID: PartitionId = PartitionId::new(0, 0, 0);
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
@@ -47,7 +46,7 @@ pub(super) struct Script {
 
 impl Script {
     pub(super) fn draw(seed: u64) -> Script {
-        let random = &mut Random::of(&[seed, 4]);
+        let random = &mut Rng::from_words(&[seed, 4]);
         let enforce_fsync = random.once_in(3);
         let mut script = Script { enforce_fsync, steps: Vec::new(), log: Log::default() };
         script.push(Step::Create);
@@ -72,7 +71,7 @@ impl Script {
     }
 
     /// Appends at least one batch, until the log has `len` or a few more.
-    fn fill(&mut self, len: u64, random: &mut Random) {
+    fn fill(&mut self, len: u64, random: &mut Rng) {
         let missing = len.saturating_sub(self.log.ids.len() as u64).max(1);
         for _ in 0..missing + random.below(2) {
             self.push(Step::Append(random.pick(&[Ack::Written, Ack::Durable])));

@@ -5,17 +5,17 @@ use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
 
 use crate::network::Link;
-use crate::random::Random;
 use crate::rig::Rig;
 use crate::session::{HELD, PARTITIONS, RECOVER_MAX, Shared, directory};
 use crate::{disk, logs, matrix, volumes};
 
 /// Backs up a node while it refills an empty `streams/`, and again when it is ready. The first backup
 /// may fail. One that succeeds must hold everything that was acknowledged before the restart.
-pub fn while_refilling(rig: &mut Rig, node: usize, random: &mut Random) -> Result<(), String> {
+pub fn while_refilling(rig: &mut Rig, node: usize, random: &mut Rng) -> Result<(), String> {
     let (required, index) = (ends(&rig.shared), rig.committed_index()?);
     let start = |rig: &mut Rig| {
         let missing = rig.cluster.nodes[node].metric("missing_messages");

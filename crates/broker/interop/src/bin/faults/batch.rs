@@ -1,18 +1,18 @@
 //! Batches whose messages say which batch they belong to, and whose content follows from that.
 
+use crate::random::RngExt;
 use std::sync::LazyLock;
 
+use corelog_io::sim::Rng;
 use iggy::prelude::*;
-
-use crate::random::Random;
 
 /// A payload begins with its batch's number, count and length, and its own index.
 const HEAD: usize = 32;
 
 /// The rest of a payload is a part of this.
 static FILLER: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    let mut random = Random(0);
-    (0..1 << 17).flat_map(|_| random.next().to_le_bytes()).collect()
+    let mut random = Rng::new(0);
+    (0..1 << 17).flat_map(|_| random.next_u64().to_le_bytes()).collect()
 });
 
 /// The content of one send. No batch is sent twice, so none may be stored twice.
@@ -27,14 +27,14 @@ pub struct Batch {
 
 impl Batch {
     /// A large one is stored by reference, or is close to that limit; a small one lies in the log.
-    pub fn new(random: &mut Random, is_large: bool) -> Batch {
+    pub fn new(random: &mut Rng, is_large: bool) -> Batch {
         let count = random.within(1..12);
         let bytes = match is_large {
             true if random.once_in(40) => random.within(500_000..1_000_000),
             true => random.within(60_000..140_000),
             false => random.within(0..4000),
         };
-        Batch { number: random.next(), count: count as u64, len: (bytes / count).max(HEAD) as u64 }
+        Batch { number: random.next_u64(), count: count as u64, len: (bytes / count).max(HEAD) as u64 }
     }
 
     /// A batch of `count` messages of `len` bytes.
@@ -64,7 +64,7 @@ impl Batch {
     fn payload(self, index: u64) -> Vec<u8> {
         let mut payload = [self.number, self.count, self.len, index].map(u64::to_le_bytes).concat();
         let rest = self.len as usize - HEAD;
-        let from = Random(self.number ^ index).within(0..FILLER.len() - rest);
+        let from = Rng::new(self.number ^ index).within(0..FILLER.len() - rest);
         payload.extend_from_slice(&FILLER[from..from + rest]);
         payload
     }

@@ -6,9 +6,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, Mutex};
 
+use corelog_io::sim::Rng;
 use corelog_testkit::block::{Completion, Medium};
-
-use crate::random::Random;
 
 /// Bytes of the device, and of a sector, which is written whole or not at all.
 pub const BYTES: u64 = 2 << 30;
@@ -36,7 +35,7 @@ impl CachedImage {
 
     /// From now on nothing becomes durable. Half of the cuts lose the whole cache, the others a
     /// random half of it. Requests still succeed, so that the file system can be unmounted.
-    pub fn cut_power(&self, random: &mut Random) {
+    pub fn cut_power(&self, random: &mut Rng) {
         let mut medium = self.0.lock().unwrap();
         medium.is_powered = false;
         if random.once_in(2) {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use corelog_interop::{USER, id};
 use iggy::prelude::*;
 
+use crate::random::RngExt;
 use crate::batch::Batch;
 use crate::session::Session;
 use crate::traffic::{GROUP, READER, contents, poll};

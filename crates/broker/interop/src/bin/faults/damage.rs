@@ -7,18 +7,19 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
 
+use crate::random::RngExt;
 use crate::disk::run;
 use crate::logs::{self, ENTRY_LOG};
 use crate::matrix::{self, Case, Damage};
-use crate::random::Random;
 use crate::remedy::{UNREPAIRED, recover};
 use crate::rig::{Condition, Rig};
 use crate::session::{HELD, PARTITIONS, directory};
 
 /// Applies the next case of the matrix for which some node has a file.
-pub fn next_case(rig: &mut Rig, random: &mut Random) -> Result<(), String> {
+pub fn next_case(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
     for _ in 0..2 * rig.cases.len() {
         let case = rig.cases[0];
         rig.cases.rotate_left(1);
@@ -46,7 +47,7 @@ fn apply(
     node: usize,
     at: usize,
     path: &Path,
-    random: &mut Random,
+    random: &mut Rng,
 ) -> Result<bool, String> {
     let older = rig.directory.join("older");
     let copy = |from: &Path, to: &Path| run(Command::new("cp").arg("-a").args([from, to]));
@@ -96,7 +97,7 @@ fn apply(
 
 /// Flips a bit on each of `nodes`, in different batches of one partition. Consumers must get past
 /// them before any scrub.
-pub fn rot(rig: &mut Rig, nodes: &[usize], random: &mut Random) -> Result<(), String> {
+pub fn rot(rig: &mut Rig, nodes: &[usize], random: &mut Rng) -> Result<(), String> {
     let (at, mut taken) = (random.within(0..HELD), Vec::new());
     for _ in 0..nodes.len() + 2 {
         rig.operator.send(at, true)?;
@@ -130,7 +131,7 @@ pub fn rot(rig: &mut Rig, nodes: &[usize], random: &mut Random) -> Result<(), St
 
 /// Commits batches on a bare majority, damages one in the entry log of `voter`, and offers `voter`
 /// an election with the nodes that never had them.
-pub fn damage_voter(rig: &mut Rig, voter: usize, random: &mut Random) -> Result<(), String> {
+pub fn damage_voter(rig: &mut Rig, voter: usize, random: &mut Rng) -> Result<(), String> {
     // A checkpoint would make the entries unnecessary.
     rig.halt(&[voter], Condition::Dead)?;
     rig.revive(voter, false)?;

@@ -4,11 +4,12 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog_interop::{Node, id, wait_for};
 use iggy::prelude::*;
 
+use crate::random::RngExt;
 use crate::logs;
-use crate::random::Random;
 use crate::rig::{Condition, Rig};
 use crate::scratch::{BATCH_BYTES, MIB, Scratch, TOPIC};
 
@@ -17,7 +18,7 @@ const GRACE: Duration = Duration::from_secs(8);
 const DELETION_MAX: Duration = Duration::from_secs(90);
 
 /// The disks of a majority fill up, but not the leader's. It must refuse sends and still delete.
-pub fn unequal_disks(rig: &mut Rig, leader: usize, random: &mut Random) -> Result<(), String> {
+pub fn unequal_disks(rig: &mut Rig, leader: usize, random: &mut Rng) -> Result<(), String> {
     let (stream, mut small) = (Scratch::create(rig, 8, random)?, rig.others(leader));
     random.shuffle(&mut small);
     small.truncate(rig.all().len() / 2 + 1);
@@ -47,10 +48,10 @@ pub fn unequal_disks(rig: &mut Rig, leader: usize, random: &mut Random) -> Resul
 }
 
 /// A tiered node restarts more often than its grace period lasts. It must delete an object, but not early.
-pub fn restart_during_grace(rig: &mut Rig, random: &mut Random) -> Result<(), String> {
+pub fn restart_during_grace(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
     let tiered: Vec<_> = rig.all().into_iter().filter(|&it| rig.buckets[it].is_some()).collect();
     let (node, stream) = (random.pick(&tiered), Scratch::create(rig, 1, random)?);
-    let restart = |rig: &mut Rig, random: &mut Random| {
+    let restart = |rig: &mut Rig, random: &mut Rng| {
         rig.halt(&[node], random.pick(&[Condition::Dead, Condition::Stopping]))?;
         rig.revive(node, true)?;
         rig.cluster.nodes[node].listening()

@@ -6,10 +6,10 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use corelog_io::sim::Rng;
 use corelog_testkit::block::BlockDevice;
 
 use crate::cache::{BYTES, CachedImage, SECTOR};
-use crate::random::Random;
 
 /// Set in the program that runs in its own mount namespace.
 const APART: &str = "CORELOG_FAULTS_APART";
@@ -50,7 +50,7 @@ impl Disk {
         Ok(Disk { point: point.to_owned(), medium, device })
     }
 
-    pub fn cut_power(&self, random: &mut Random) {
+    pub fn cut_power(&self, random: &mut Rng) {
         self.medium.cut_power(random);
     }
 

@@ -5,13 +5,14 @@ use std::io::{Read, Seek, SeekFrom};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
 
+use crate::random::RngExt;
 use crate::backup::{self, Backup};
 use crate::clock::YEAR;
 use crate::network::Link;
 use crate::operator::Retention;
-use crate::random::Random;
 use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
 use crate::{damage, deletion, retention, volumes};
 
@@ -105,7 +106,7 @@ pub const SCENARIOS: &[(Fault, usize)] = &[
 
 /// Draws `count` faults, in episodes: those of an episode overlap and are healed together.
 /// Every kind comes at least once, if `count` allows it.
-pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Random) -> Vec<Vec<Fault>> {
+pub fn plan(count: usize, kinds: &[(Fault, usize)], random: &mut Rng) -> Vec<Vec<Fault>> {
     let weighted: Vec<Fault> = kinds.iter().flat_map(|&(it, weight)| vec![it; weight]).collect();
     let mut faults: Vec<Fault> = kinds.iter().map(|(fault, _)| *fault).collect();
     faults.resize_with(count.max(kinds.len()), || random.pick(&weighted));
@@ -151,7 +152,7 @@ impl Fault {
     }
 
     /// Makes the fault, and leaves it in effect for a while.
-    pub fn inject(self, rig: &mut Rig, random: &mut Random) -> Result<(), String> {
+    pub fn inject(self, rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
         let leader = if self.needs_health() { Some(rig.cluster.ready()?) } else { rig.leader() };
         rig.note(&format!("{self:?}, leader {leader:?}"));
         let any = random.pick(&rig.running());
@@ -276,7 +277,7 @@ fn purging_leader(rig: &mut Rig) -> Result<usize, String> {
 
 /// Cuts a follower off until the log has been purged past it. Returns the leader and the follower
 /// as soon as the snapshot has begun to arrive.
-fn force_snapshot(rig: &mut Rig, random: &mut Random) -> Result<[usize; 2], String> {
+fn force_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<[usize; 2], String> {
     // Three checkpoint intervals suffice, unless the machine is busy.
     for lag in [3, 6, 12] {
         let leader = purging_leader(rig)?;
@@ -293,7 +294,7 @@ fn force_snapshot(rig: &mut Rig, random: &mut Random) -> Result<[usize; 2], Stri
 }
 
 /// Kills the follower or the leader during a snapshot's transfer, or during its installation.
-fn kill_during_snapshot(rig: &mut Rig, random: &mut Random) -> Result<(), String> {
+fn kill_during_snapshot(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
     let [leader, follower] = force_snapshot(rig, random)?;
     let victim = if random.once_in(4) { leader } else { follower };
     let delay = random.millis(0..60);
@@ -323,7 +324,7 @@ fn logged(rig: &Rig, node: usize, event: &'static str) -> impl FnOnce() -> bool 
 }
 
 /// The processes go first: none may acknowledge a sync that its disk has ignored.
-fn cut_power(rig: &mut Rig, nodes: &[usize], random: &mut Random) -> Result<(), String> {
+fn cut_power(rig: &mut Rig, nodes: &[usize], random: &mut Rng) -> Result<(), String> {
     rig.strike(nodes, Condition::Unpowered)?;
     // SIGKILL takes a moment to reach threads on other CPUs.
     sleep(Duration::from_millis(1));
@@ -338,7 +339,7 @@ mod tests {
     #[test]
     fn a_short_plan_has_every_kind_and_follows_from_its_seed() {
         let kinds = [TRANSIENT, SCENARIOS].concat();
-        let plan = || plan(kinds.len(), &kinds, &mut Random(7)).concat();
+        let plan = || plan(kinds.len(), &kinds, &mut Rng::new(7)).concat();
         assert!(kinds.iter().all(|(fault, _)| plan().contains(fault)));
         assert_eq!(plan(), plan());
     }

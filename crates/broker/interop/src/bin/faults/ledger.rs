@@ -219,10 +219,10 @@ impl Send {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::Random;
+    use corelog_io::sim::Rng;
 
     fn two_sends() -> (Ledger, Batch, Batch) {
-        let (mut ledger, mut random) = (Ledger::default(), Random(1));
+        let (mut ledger, mut random) = (Ledger::default(), Rng::new(1));
         let [a, b] = [false, true].map(|is_large| Batch::new(&mut random, is_large));
         ledger.sending(a);
         ledger.sending(b);
@@ -286,7 +286,7 @@ mod tests {
         ledger.storing(a.count - 1);
         assert_eq!(ledger.polled(0, ledger.bounds(), []).and(ledger.complete(0)), Ok(()));
         assert!(poll(&mut ledger, a, 0).unwrap_err().contains("returned after"));
-        let later = Batch::new(&mut Random(2), false);
+        let later = Batch::new(&mut Rng::new(2), false);
         ledger.sending(later);
         ledger.acknowledged(later, Some(a.count)).unwrap();
         ledger.stored(ledger.end() - 1);

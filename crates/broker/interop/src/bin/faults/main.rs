@@ -53,9 +53,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
+use corelog_io::sim::Rng;
 use args::{Args, USAGE};
 use corelog_interop::directory_for_data;
-use random::Random;
 use round::Round;
 use session::{Shared, Tally};
 
@@ -103,7 +103,7 @@ fn round(args: &Args, faults: usize, seed: u64, tally: &mut Tally) -> Vec<String
     let directory = tempfile::Builder::new().prefix("faults-").tempdir_in(directory_for_data());
     let directory = directory.unwrap().keep().canonicalize().unwrap();
     println!("{faults} faults with seed {seed}, in {}", directory.display());
-    let mut random = Random(seed);
+    let mut random = Rng::new(seed);
     let episodes = fault::plan(faults, &args.kinds, &mut random);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let shared = Arc::new(Shared::new(args.pace));

@@ -5,8 +5,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use crate::random::RngExt;
 use crate::logs::{self, ENTRY_LOG};
-use crate::random::Random;
+use corelog_io::sim::Rng;
 use Damage::{Flipped, Lost, Older, Truncated};
 use Directory::{Bucket, Data, Entries, Journal, Partition, Prefix};
 use Item::{Any, Earlier, Last, Named, Whole};
@@ -105,7 +106,7 @@ pub fn cases() -> Vec<Case> {
             cases.extend(target.3.iter().map(|&damage| Case { target, damage, is_self_healing }));
         }
     }
-    Random(0).shuffle(&mut cases);
+    Rng::new(0).shuffle(&mut cases);
     cases
 }
 
@@ -121,7 +122,7 @@ impl Case {
         data: &Path,
         bucket: Option<&Path>,
         partition: &Path,
-        random: &mut Random,
+        random: &mut Rng,
     ) -> Option<PathBuf> {
         let directory = match self.target.1 {
             Data => data.to_owned(),
@@ -151,7 +152,7 @@ impl fmt::Display for Case {
 
 /// The position of a byte that is not zero, because most zeros are padding. Half are near the end,
 /// where damage resembles a torn write.
-pub fn used_byte(path: &Path, random: &mut Random) -> Option<usize> {
+pub fn used_byte(path: &Path, random: &mut Rng) -> Option<usize> {
     const SECTOR: usize = 512;
     let bytes = fs::read(path).ok()?;
     let is_used = |(_, sector): &(usize, &[u8])| **sector != [0; SECTOR][..sector.len()];
@@ -164,7 +165,7 @@ pub fn used_byte(path: &Path, random: &mut Random) -> Option<usize> {
 }
 
 /// Flips a bit of the byte at `at`, durably. Returns `None` if that byte is gone.
-pub fn flip(path: &Path, at: usize, random: &mut Random) -> Option<()> {
+pub fn flip(path: &Path, at: usize, random: &mut Rng) -> Option<()> {
     let (file, mut byte) = (File::options().read(true).write(true).open(path).ok()?, [0]);
     file.read_exact_at(&mut byte, at as u64).ok()?;
     file.write_all_at(&[byte[0] ^ (1 << random.within(0..8))], at as u64).unwrap();

@@ -8,9 +8,11 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
+use corelog_io::sim::Rng;
 use corelog_interop::{Cluster, Node, Transport, wait_for};
 use tokio::runtime::Handle;
 
+use crate::random::RngExt;
 use crate::args::Args;
 use crate::backup::Backup;
 use crate::clock::{self, Clock};
@@ -18,7 +20,6 @@ use crate::disk::Disk;
 use crate::matrix::{self, Case};
 use crate::network::{Link, Network};
 use crate::operator::{Operator, Retention};
-use crate::random::Random;
 use crate::session::{RECOVER_MAX, Session, Shared, Temper};
 
 /// Each seed begins this much further into the matrix: about as far as a round gets.
@@ -79,7 +80,7 @@ impl Rig {
         shared: Arc<Shared>,
         runtime: Handle,
     ) -> Result<Rig, String> {
-        let mut random = Random(seed).fork();
+        let mut random = Rng::new(seed).fork();
         let count = args.nodes.unwrap_or(if seed.is_multiple_of(4) { 5 } else { 3 });
         let path = |name, node| directory.join(format!("{name}-{node}"));
         let disks = (0..count).filter(|_| args.has_disks).map(|it| Disk::new(&path("node", it)));
@@ -344,7 +345,7 @@ impl Rig {
     }
 
     /// Undoes all faults.
-    pub fn heal(&mut self, random: &mut Random) -> Result<(), String> {
+    pub fn heal(&mut self, random: &mut Rng) -> Result<(), String> {
         self.note("heal");
         self.network.state().links = Default::default();
         self.disks.iter().for_each(Disk::free);
@@ -384,7 +385,7 @@ impl Rig {
         &mut self,
         a: usize,
         b: usize,
-        random: &mut Random,
+        random: &mut Rng,
     ) -> Result<(), String> {
         let (ids, stopped) =
             (self.network.state().ids, if random.once_in(3) { vec![a, b] } else { self.all() });

@@ -6,15 +6,16 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog_interop::{Endpoint, Node, PASSWORD, USER, wait_for};
 use iggy::prelude::*;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use crate::random::RngExt;
 use crate::churn::{self, Model};
 use crate::fault::Fault;
 use crate::operator::Retention;
-use crate::random::Random;
 use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED, SUSPECT};
 use crate::session::{self, EXPIRING, HELD, RECOVER_MAX, Session, Shared, Temper};
 use crate::{Args, audit, disk, logs, traffic};
@@ -35,7 +36,7 @@ pub struct Round<'a> {
 
 impl Round<'_> {
     /// Runs the episodes. Violations that leave the cluster working are in `shared`.
-    pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Random) -> Result<(), String> {
+    pub fn run(&self, episodes: &[Vec<Fault>], random: &mut Rng) -> Result<(), String> {
         let runtime = self.runtime.handle().clone();
         let mut rig = Rig::new(self.args, self.seed, self.directory, self.shared.clone(), runtime)?;
         let endpoint = rig.cluster.endpoint(0);
@@ -79,7 +80,7 @@ impl Round<'_> {
     fn start_clients(
         &self,
         rig: &Rig,
-        seeds: &mut Random,
+        seeds: &mut Rng,
     ) -> (Vec<JoinHandle<()>>, JoinHandle<Model>) {
         use Temper::{Hasty, Patient};
         let mut session = |name: &str, temper| {
@@ -102,7 +103,7 @@ impl Round<'_> {
         (clients, runtime.spawn(churn::run(session("churn", Hasty))))
     }
 
-    fn episode(&self, rig: &mut Rig, faults: &[Fault], random: &mut Random) -> Result<(), String> {
+    fn episode(&self, rig: &mut Rig, faults: &[Fault], random: &mut Rng) -> Result<(), String> {
         for fault in faults {
             fault.inject(rig, random)?;
             self.shared.count(&format!("faults: {fault:?}"), 1);

@@ -4,12 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use corelog_io::sim::Rng;
 use corelog_interop::id;
 use iggy::prelude::*;
 
 use crate::batch::Batch;
 use crate::ledger::Ledger;
-use crate::random::Random;
 use crate::rig::Rig;
 use crate::session::Shared;
 use crate::traffic::{contents, poll};
@@ -30,15 +30,15 @@ pub struct Scratch {
 
 impl Scratch {
     /// Creates one with three segments of `mib` MiB.
-    pub fn create(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
+    pub fn create(rig: &mut Rig, mib: u64, random: &mut Rng) -> Result<Scratch, String> {
         let stream = Scratch::empty(rig, mib, random)?;
         (0..=3 * mib * MIB / BATCH_BYTES).try_for_each(|_| stream.send(rig, 1, BATCH_BYTES))?;
         Ok(stream)
     }
 
     /// Creates an empty one whose segments hold `mib` MiB.
-    pub fn empty(rig: &mut Rig, mib: u64, random: &mut Random) -> Result<Scratch, String> {
-        let name = format!("scratch-{}", random.next());
+    pub fn empty(rig: &mut Rig, mib: u64, random: &mut Rng) -> Result<Scratch, String> {
+        let name = format!("scratch-{}", random.next_u64());
         let options = TopicCreateOptions {
             partitions_count: Some(1),
             segment_size: Some((mib * MIB).into()),

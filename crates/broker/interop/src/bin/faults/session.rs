@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
+use corelog_io::sim::Rng;
 use corelog_interop::{Endpoint, PASSWORD, USER, wait_for};
 use iggy::prelude::*;
 use tokio::time::{sleep, timeout};
 
+use crate::random::RngExt;
 use crate::ledger::Ledger;
-use crate::random::Random;
 
 /// The stream of the topics that last, and their partitions.
 pub const STREAM: &str = "ledger";
@@ -111,7 +112,7 @@ pub enum Temper {
 /// One client.
 pub struct Session {
     pub shared: Arc<Shared>,
-    pub random: Random,
+    pub random: Rng,
     name: String,
     temper: Temper,
     endpoints: Vec<Endpoint>,
@@ -124,7 +125,7 @@ impl Session {
         temper: Temper,
         endpoints: Vec<Endpoint>,
         shared: Arc<Shared>,
-        random: Random,
+        random: Rng,
     ) -> Session {
         Session { shared, random, name, temper, endpoints, client: None }
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use corelog_interop::id;
 use iggy::prelude::*;
 
+use crate::random::RngExt;
 use crate::batch::Batch;
 use crate::session::{HELD, PARTITIONS, STREAM, Session};
 

@@ -6,12 +6,13 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
 
+use crate::random::RngExt;
 use crate::disk::{Disk, run};
 use crate::ledger::LOST;
 use crate::network::Link;
-use crate::random::Random;
 use crate::remedy::recover;
 use crate::rig::{Condition, Rig};
 use crate::scratch::Scratch;
@@ -28,7 +29,7 @@ const LARGE_BYTES: u64 = 70_000;
 const SMALL_BYTES: u64 = 100;
 
 /// Each node in turn restarts with an empty `streams/`, as soon as the one before is ready.
-pub fn empty_streams(rig: &mut Rig, random: &mut Random) -> Result<(), String> {
+pub fn empty_streams(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
     rig.all().into_iter().for_each(|node| rig.set_links(node, Link::Throttled));
     for node in rig.all() {
         let data = rig.cluster.nodes[node].data.clone();
@@ -48,7 +49,7 @@ pub fn restart_with_streams(
     rig: &mut Rig,
     node: usize,
     volume: Option<&Path>,
-    random: &mut Random,
+    random: &mut Rng,
 ) -> Result<(), String> {
     let streams = rig.cluster.nodes[node].data.join("streams");
     rig.halt(&[node], random.pick(&[Condition::Dead, Condition::Stopping]))?;
@@ -62,7 +63,7 @@ pub fn restart_with_streams(
 
 /// The leader dies with an unreplicated batch, whose offset the others reuse. It refills an empty
 /// `streams/` and then gets its old one back. As leader it must serve the acknowledged messages.
-pub fn stale_volume(rig: &mut Rig, later_sends: usize, random: &mut Random) -> Result<(), String> {
+pub fn stale_volume(rig: &mut Rig, later_sends: usize, random: &mut Rng) -> Result<(), String> {
     let stream = Scratch::empty(rig, 1, random)?;
     let node = kill_with_unreplicated_batch(rig, &stream)?;
     let data = rig.cluster.nodes[node].data.clone();
@@ -107,7 +108,7 @@ fn kill_with_unreplicated_batch(rig: &mut Rig, stream: &Scratch) -> Result<usize
 
 /// A bare majority acknowledges batches while the other nodes are full. All but one of that majority
 /// die, and return only after that one has lost its disk. They then hold the last copies.
-pub fn lost_beside_full(rig: &mut Rig, random: &mut Random) -> Result<(), String> {
+pub fn lost_beside_full(rig: &mut Rig, random: &mut Rng) -> Result<(), String> {
     // Nodes that return must need a snapshot.
     for node in rig.all() {
         if !rig.purges_soon[node] {
@@ -148,7 +149,7 @@ pub fn lost_beside_full(rig: &mut Rig, random: &mut Random) -> Result<(), String
 
 /// A follower falls behind for lack of space, and then a majority needs it. That majority must serve
 /// once the follower has space again.
-pub fn full_follower(rig: &mut Rig, full: usize, random: &mut Random) -> Result<(), String> {
+pub fn full_follower(rig: &mut Rig, full: usize, random: &mut Rng) -> Result<(), String> {
     exhaust(rig, full, random)?;
     let (stream, mut others) = (Scratch::create(rig, 2, random)?, rig.others(full));
     random.shuffle(&mut others);
@@ -172,8 +173,8 @@ pub fn full_follower(rig: &mut Rig, full: usize, random: &mut Random) -> Result<
 }
 
 /// The leader has `streams/` on a volume of its own, which fills up. It must hand over without a pause.
-pub fn full_volume(rig: &mut Rig, node: usize, random: &mut Random) -> Result<(), String> {
-    let point = rig.directory.join(format!("volume-{}", random.next()));
+pub fn full_volume(rig: &mut Rig, node: usize, random: &mut Rng) -> Result<(), String> {
+    let point = rig.directory.join(format!("volume-{}", random.next_u64()));
     let (volume, moved) = (Disk::new(&point)?, point.join("streams"));
     let streams = rig.cluster.nodes[node].data.join("streams");
     let relocate = |from: &Path, to: &Path| run(Command::new("mv").arg("-T").args([from, to]));
@@ -203,7 +204,7 @@ pub fn full_volume(rig: &mut Rig, node: usize, random: &mut Random) -> Result<()
 }
 
 /// Leaves a node less than half of its reserve, so that it falls behind.
-fn exhaust(rig: &mut Rig, node: usize, random: &mut Random) -> Result<(), String> {
+fn exhaust(rig: &mut Rig, node: usize, random: &mut Rng) -> Result<(), String> {
     let reserve = rig.disks[node].space().1 / 8;
     rig.disks[node].leave(reserve / random.pick(&[3, 16]));
     await_full(rig, node)

@@ -1,5 +1,6 @@
 //! What is measured, and the messages it is measured with.
 
+use corelog_io::sim::Rng;
 use bytes::Bytes;
 use iggy::prelude::{IggyMessage, PolledMessages};
 
@@ -86,17 +87,7 @@ pub fn messages(number: usize, len: u32) -> Vec<IggyMessage> {
 
 /// The payload of a message by its client and its place in the batch: nothing in it repeats soon.
 fn payload(number: usize, index: u64) -> Bytes {
-    let mut state = (number as u64 + 1) << 32 | (index + 1);
-    let mut bytes = Vec::with_capacity(PAYLOAD);
-    while bytes.len() < PAYLOAD {
-        // xorshift64
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
-    }
-    bytes.truncate(PAYLOAD);
-    Bytes::from(bytes)
+    Bytes::from(Rng::new((number as u64) << 32 | index).bytes(PAYLOAD))
 }
 
 /// Checks that `polled` goes on at `offset`, with the messages that client `number` has sent in
