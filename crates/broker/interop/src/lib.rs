@@ -10,15 +10,17 @@ mod node;
 mod port;
 mod wait;
 
-use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Command;
 
+use corelog_testkit::broker::{Launcher, Process};
+use corelog_testkit::wait::until;
 use iggy::prelude::*;
 use tempfile::TempDir;
 
 pub use certificate::Certificate;
 pub use cluster::{Cluster, Member};
+pub use corelog_testkit::broker::Signal;
 pub use endpoint::{Endpoint, Transport, connect_once};
 pub use node::Node;
 pub use port::Port;
@@ -31,11 +33,9 @@ pub const PASSWORD: &str = "a-password";
 
 /// A broker process on a directory of its own; both go when this is dropped.
 pub struct Broker {
-    process: Child,
-    /// Kept open: a process that cannot write there would end.
-    _output: BufReader<ChildStdout>,
+    process: Process,
     endpoint: Endpoint,
-    command: Command,
+    launcher: Launcher,
     _directory: TempDir,
 }
 
@@ -63,18 +63,21 @@ impl Broker {
     pub fn start_with(program: &str, transport: Transport, args: &[&str]) -> Broker {
         // Files past the page cache want a real file system.
         let directory = tempfile::tempdir_in(directory_for_data()).unwrap();
-        let mut command = Command::new(program);
-        command.arg("--data").arg(directory.path().join("data"));
-        command.args(["--listen", "127.0.0.1:0"]).args(args);
-        command.env("CORELOG_ROOT_PASSWORD", PASSWORD).stdout(Stdio::piped());
-        let ca = (transport == Transport::Tls).then(|| {
-            let Certificate { ca, leaf, key } = Certificate::generate(directory.path());
-            command.arg("--tls-cert").arg(leaf).arg("--tls-key").arg(key);
-            ca
-        });
-        let (process, output, address) = spawn(&mut command);
-        let endpoint = Endpoint { address, ca };
-        Broker { process, _output: output, endpoint, command, _directory: directory }
+        let mut launcher = Launcher::new(program)
+            .arg("--data")
+            .arg(directory.path().join("data"))
+            .args(["--listen", "127.0.0.1:0"])
+            .args(args)
+            .env("CORELOG_ROOT_PASSWORD", PASSWORD);
+        let mut ca = None;
+        if transport == Transport::Tls {
+            let certificate = Certificate::generate(directory.path());
+            launcher = launcher.arg("--tls-cert").arg(certificate.leaf).arg("--tls-key").arg(certificate.key);
+            ca = Some(certificate.ca);
+        }
+        let process = launcher.start();
+        let endpoint = Endpoint { address: process.listen().to_string(), ca };
+        Broker { process, endpoint, launcher, _directory: directory }
     }
 
     /// Where it listens.
@@ -89,7 +92,7 @@ impl Broker {
 
     /// The process.
     pub fn pid(&self) -> u32 {
-        self.process.id()
+        self.process.pid().as_raw_pid().cast_unsigned()
     }
 
     /// Kills it, so that it can finish nothing, and starts another one on the same directory.
@@ -97,8 +100,10 @@ impl Broker {
     /// # Panics
     /// When the other one cannot be started.
     pub fn kill_and_restart(&mut self) {
-        self.end();
-        (self.process, self._output, self.endpoint.address) = spawn(&mut self.command);
+        self.process.signal(Signal::KILL);
+        until("the broker exits", || self.process.has_exited(), |has_exited| *has_exited);
+        self.process = self.launcher.start();
+        self.endpoint.address = self.process.listen().to_string();
     }
 
     /// A client that has connected and logged in.
@@ -123,18 +128,6 @@ impl Broker {
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{scenario}: {}\n{errors}", output.status);
     }
-
-    fn end(&mut self) {
-        // Dead already is as good.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        self.end();
-    }
 }
 
 /// The path of a program, from one of the variables that the scripts set.
@@ -144,15 +137,6 @@ impl Drop for Broker {
 pub fn program(variable: &str) -> String {
     std::env::var(variable)
         .unwrap_or_else(|_| panic!("{variable} is not set: run scripts/interop.sh"))
-}
-
-fn spawn(command: &mut Command) -> (Child, BufReader<ChildStdout>, String) {
-    let mut process = command.spawn().unwrap();
-    let mut output = BufReader::new(process.stdout.take().unwrap());
-    let mut line = String::new();
-    output.read_line(&mut line).unwrap();
-    let address = line.trim().strip_prefix("listening on ").expect("the broker did not start");
-    (process, output, address.to_owned())
 }
 
 /// The identifier of something by name.

@@ -1,12 +1,12 @@
 //! One process of a cluster, which keeps its directory, addresses and log across restarts.
 
-use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::ExitStatus;
 use std::time::Duration;
+
+use corelog_testkit::broker::{Launcher, Process, Signal};
 
 use crate::{PASSWORD, Port, wait_for};
 
@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 pub struct Node {
     /// Its data directory.
     pub data: PathBuf,
-    /// What all its processes have printed.
+    /// The log of all its processes.
     pub log: PathBuf,
     /// Options besides its directory and addresses.
     pub args: Vec<String>,
@@ -31,9 +31,9 @@ pub struct Node {
     pub advertised: String,
     metrics: Port,
     program: String,
-    process: Option<Child>,
-    /// Where the current process's part of the log begins.
-    log_start: usize,
+    process: Option<Process>,
+    /// The output of the last process that has ended.
+    last_output: String,
 }
 
 impl Node {
@@ -51,7 +51,7 @@ impl Node {
             metrics: Port::reserve(),
             program: program.to_owned(),
             process: None,
-            log_start: 0,
+            last_output: String::new(),
         }
     }
 
@@ -61,20 +61,18 @@ impl Node {
     /// When it is running, or the program cannot be run.
     pub fn spawn(&mut self, more: &[&str]) {
         assert!(self.process.is_none(), "the node is running");
-        let log = File::options().create(true).append(true).open(&self.log).unwrap();
-        self.log_start = log.metadata().unwrap().len() as usize;
-        let mut command = Command::new(&self.program);
-        command.arg("--data").arg(&self.data).args(&self.args).args(more).envs(self.env.clone());
-        command.args(["--listen", &self.client.address(), "--metrics", &self.metrics.address()]);
-        command.env("CORELOG_ROOT_PASSWORD", PASSWORD).stdout(log.try_clone().unwrap()).stderr(log);
-        // SAFETY: the closure makes one system call, which is allowed between fork and exec.
-        unsafe {
-            command.pre_exec(|| {
-                libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong);
-                Ok(())
-            });
-        }
-        self.process = Some(command.spawn().unwrap());
+        let env: Vec<_> = self.env.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        let launcher = Launcher::new(&self.program)
+            .under(&["setpriv", "--pdeathsig", "KILL"])
+            .arg("--data")
+            .arg(&self.data)
+            .args(&self.args)
+            .args(more)
+            .args(["--listen", &self.client.address(), "--metrics", &self.metrics.address()])
+            .envs(&env)
+            .env("CORELOG_ROOT_PASSWORD", PASSWORD)
+            .log_to(&self.log);
+        self.process = Some(launcher.spawn());
     }
 
     /// Waits until its process listens.
@@ -91,13 +89,12 @@ impl Node {
 
     /// What its current or last process has printed.
     pub fn output(&self) -> String {
-        let log = fs::read(&self.log).unwrap_or_default();
-        String::from_utf8_lossy(log.get(self.log_start..).unwrap_or_default()).into_owned()
+        self.process.as_ref().map_or_else(|| self.last_output.clone(), |it| it.stdout() + &it.log())
     }
 
     /// Its process, unless it has been killed or stopped.
     pub fn pid(&self) -> Option<u32> {
-        self.process.as_ref().map(Child::id)
+        self.process.as_ref().map(|process| process.pid().as_raw_pid().cast_unsigned())
     }
 
     /// Checks that its process has not ended by itself.
@@ -109,19 +106,16 @@ impl Node {
     }
 
     /// Sends a signal to its process, if there is one.
-    pub fn signal(&self, signal: i32) {
-        if let Some(pid) = self.pid() {
-            // SAFETY: no memory is passed. The child has not been reaped, so the id is still its.
-            unsafe { libc::kill(pid as libc::pid_t, signal) };
+    pub fn signal(&self, signal: Signal) {
+        if let Some(process) = &self.process {
+            process.signal(signal);
         }
     }
 
     /// Kills its process, if there is one, and waits for its end.
     pub fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // Dead already is as good.
-            let _ = process.kill();
-            let _ = process.wait();
+        if let Some(process) = self.process.take() {
+            self.last_output = process.kill().text();
         }
     }
 
@@ -167,20 +161,14 @@ impl Node {
     }
 
     fn ended(&mut self) -> Option<ExitStatus> {
-        let status = self.process.as_mut()?.try_wait().ok()??;
-        self.process = None;
-        Some(status)
+        let exit = self.process.take_if(|process| process.has_exited())?.wait();
+        self.last_output = exit.text();
+        Some(exit.status)
     }
 
     fn describe(&self, status: ExitStatus) -> String {
         let output = self.output();
         let last = output.lines().last().unwrap_or_default();
         format!("the process of {} ended with {status}: {last}", self.log.display())
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use corelog_interop::{
+use corelog_interop::{Signal, 
     Cluster, Endpoint, Transport, directory_for_data, id, messages, program, texts, until_async,
 };
 use corelog_testkit::wait::until;
@@ -188,7 +188,7 @@ impl Mixed {
     }
 
     fn restart(&mut self, node: usize, release: &'static str, away: Duration) {
-        self.cluster.nodes[node].signal(libc::SIGTERM);
+        self.cluster.nodes[node].signal(Signal::TERM);
         self.cluster.nodes[node].stopped().unwrap();
         self.cluster.ready().unwrap();
         std::thread::sleep(away);
@@ -286,7 +286,7 @@ fn a_cluster_is_upgraded_one_node_at_a_time() {
     load.join().unwrap();
     cluster.level().unwrap();
     for node in &mut cluster.nodes {
-        node.signal(libc::SIGTERM);
+        node.signal(Signal::TERM);
         node.stopped().unwrap();
         assert!(!fs::read_to_string(&node.log).unwrap().contains("node_suspect"));
     }

@@ -93,6 +93,11 @@ impl Process {
         self.stdout.text().split_once(label)?.1.split_once('\n')?.0.parse().ok()
     }
 
+    /// Standard output so far.
+    pub fn stdout(&self) -> String {
+        self.stdout.text()
+    }
+
     /// Standard error so far. A line may follow the reply that it describes, so assert its presence
     /// with [`Process::await_log`], and its absence on the log of an [`Exit`].
     pub fn log(&self) -> String {

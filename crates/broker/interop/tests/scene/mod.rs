@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{
+use corelog_interop::{Signal, 
     Cluster, Endpoint, PASSWORD, Port, Transport, USER, directory_for_data, id, messages, program,
 };
 use corelog_testkit::wait::until;
@@ -196,7 +196,7 @@ impl Scene {
     }
 
     pub fn freeze_leader(&self) {
-        self.cluster.nodes[self.leader].signal(libc::SIGSTOP);
+        self.cluster.nodes[self.leader].signal(Signal::STOP);
     }
 
     pub async fn resumes_within(&self, seconds: u64, what: &str) {

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 use corelog_io::sim::Rng;
-use corelog_interop::{Cluster, Node, Transport, wait_for};
+use corelog_interop::{Signal, Cluster, Node, Transport, wait_for};
 use tokio::runtime::Handle;
 
 use crate::random::RngExt;
@@ -238,9 +238,9 @@ impl Rig {
     /// Sends SIGKILL, SIGSTOP or SIGTERM, whichever leads to `condition`, to all `nodes` at once.
     pub fn strike(&mut self, nodes: &[usize], condition: Condition) -> Result<(), String> {
         let signal = match condition {
-            Condition::Frozen => libc::SIGSTOP,
-            Condition::Stopping => libc::SIGTERM,
-            _ => libc::SIGKILL,
+            Condition::Frozen => Signal::STOP,
+            Condition::Stopping => Signal::TERM,
+            _ => Signal::KILL,
         };
         for &node in nodes {
             if matches!(self.conditions[node], Condition::Running | Condition::Frozen) {
@@ -326,7 +326,7 @@ impl Rig {
         match std::mem::replace(&mut self.conditions[node], Condition::Running) {
             Condition::Running => return process.alive(),
             Condition::Frozen => {
-                process.signal(libc::SIGCONT);
+                process.signal(Signal::CONT);
                 return Ok(());
             }
             Condition::Stopping => process.stopped()?,
