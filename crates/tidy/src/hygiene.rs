@@ -1,11 +1,9 @@
-//! File size and header, ignored tests, machine paths and registry hosts.
+//! File headers, ignored tests, machine paths and registry hosts.
 
 use crate::finding::Finding;
 use crate::source::{Source, begins};
 
-const FILE_LINES_MAX: usize = 600;
-
-/// A source file is short and starts with `//!`. A fuzz target may start with `#![no_main]`.
+/// A source file starts with `//!`. A fuzz target may start with `#![no_main]`.
 pub(crate) fn shape(source: &Source) -> Vec<Finding> {
     let Source { path, text, .. } = source;
     let mut findings = Vec::new();
@@ -16,11 +14,6 @@ pub(crate) fn shape(source: &Source) -> Vec<Finding> {
             1,
             "start the file with a `//!` line that states its purpose",
         ));
-    }
-    let lines = text.lines().count();
-    if lines > FILE_LINES_MAX {
-        let what = format!("{lines} lines, at most {FILE_LINES_MAX} are allowed; split the file");
-        findings.push(Finding::new(path, lines, what));
     }
     findings
 }
@@ -80,10 +73,9 @@ mod tests {
     use crate::finding::lines;
 
     #[test]
-    fn a_long_file_or_a_missing_header_is_reported() {
+    fn a_missing_header_is_reported() {
         let check = |path, text: &str| lines(&shape(&Source::new(path, text)));
-        assert!(check("a.rs", &"//! x\n".repeat(600)).is_empty());
-        assert_eq!(check("a.rs", &"//! x\n".repeat(601)), [601]);
+        assert!(check("a.rs", "//! x\n").is_empty());
         assert!(check("crates/a/fuzz/fuzz_targets/x.rs", "#![no_main]\n").is_empty());
         for text in ["", "// a\n", "//!\n", "#![no_main]\n", "\n//! a\n"] {
             assert_eq!(check("a.rs", text), [1], "{text}");

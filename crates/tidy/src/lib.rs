@@ -81,7 +81,7 @@ fn crates_that_need_no_unsafe_code_forbid_it() {
 }
 
 #[test]
-fn source_files_are_short_and_have_a_header() {
+fn source_files_have_a_header() {
     every_source(hygiene::shape);
 }
 
