@@ -164,12 +164,6 @@ impl Tally {
         }
     }
 
-    /// Starts to load what an append counts.
-    pub(crate) fn prefetch(&self) {
-        corelog_io::prefetch(&raw const self.mine.batches);
-        corelog_io::prefetch(&raw const self.mine.bytes);
-    }
-
     /// What this partition has counted.
     pub(crate) fn read(&self) -> Counts {
         self.mine.read()

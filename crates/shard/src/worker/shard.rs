@@ -17,7 +17,7 @@ use corelog_io::store::ObjectStore;
 use corelog_io::task::then;
 use corelog_io::{Clock, Disk, Platform, Spawn};
 use corelog_storage::{
-    Journal, LogConfig, OpenReport, Ownership, Partition, Place, Shared, SharedLimits, TierConfig,
+    Journal, LogConfig, OpenReport, Ownership, Place, Shared, SharedLimits, TierConfig,
 };
 
 use crate::error::{
@@ -42,9 +42,6 @@ use crate::worker::retention::Retentions;
 use crate::worker::tasks::Tasks;
 use crate::worker::waits::Waits;
 
-/// With a journal, the partitions of this many requests are prefetched together.
-const LOOKAHEAD: usize = 16;
-
 pub(crate) type BytesOf<P> = <<P as Platform>::Disk as Disk>::Bytes;
 
 /// A shard, on its thread. [`Shard::run`] is its life.
@@ -61,8 +58,6 @@ pub(crate) struct State<P: Platform, L> {
     pub(crate) lender: L,
     pub(crate) partitions: RefCell<Partitions<P>>,
     retired: RefCell<Retired>,
-    /// Requests that were taken from the mailbox and are served next.
-    taken: RefCell<VecDeque<Request>>,
     pub(crate) gates: Gates,
     pub(crate) journal: OnceCell<Journal<P>>,
     pub(crate) tasks: Tasks,
@@ -123,7 +118,6 @@ impl<P: Platform, L: Lend<BytesOf<P>>> Shard<P, L> {
             lender,
             partitions: RefCell::new(Partitions::new()),
             retired: RefCell::default(),
-            taken: RefCell::default(),
             gates: Gates::default(),
             journal: OnceCell::new(),
             tasks: Tasks::default(),
@@ -303,30 +297,12 @@ impl<P: Platform, L: Lend<BytesOf<P>>> State<P, L> {
     /// The next request of a run that has taken `drained` so far.
     fn next_request(&self, drained: &mut Drained) -> Option<Request> {
         let limits = &self.seat.limits;
-        let mut take = || {
-            let is_over = drained.requests >= limits.run_requests.max(1)
-                || drained.bytes >= limits.run_bytes.max(1);
-            let request = if is_over { None } else { self.seat.inbox.pop() }?;
-            drained.requests += 1;
-            drained.bytes += request.batch_len();
-            Some(request)
-        };
-        let mut taken = self.taken.borrow_mut();
-        if taken.is_empty() {
-            if self.journal.get().is_none() {
-                return take();
-            }
-            taken.extend(std::iter::from_fn(take).take(LOOKAHEAD));
-            let partitions = self.partitions.borrow();
-            let mut asked = [None; LOOKAHEAD];
-            for (asked, request) in asked.iter_mut().zip(&*taken) {
-                if let Request::Ask(id, ..) = request {
-                    *asked = partitions.any(*id);
-                }
-            }
-            Partition::prefetch(asked.into_iter().flatten());
-        }
-        taken.pop_front()
+        let is_over = drained.requests >= limits.run_requests.max(1)
+            || drained.bytes >= limits.run_bytes.max(1);
+        let request = if is_over { None } else { self.seat.inbox.pop() }?;
+        drained.requests += 1;
+        drained.bytes += request.batch_len();
+        Some(request)
     }
 
     /// Serves one request: hands it over, or begins a task for it.

@@ -15,9 +15,6 @@ use crate::journal::backlog::Entry;
 use crate::resources::tail_cache::BatchPlace;
 use crate::signal::Promise;
 
-/// Batches that are prefetched ahead of the copy. They were last used up to a lap ago.
-const PREFETCH_BATCHES: usize = 3;
-
 impl<D: Disk, A> Appender<D, A> {
     /// Why the backlog is not drained.
     pub(crate) fn drain_failure(&self) -> Option<&AppendError> {
@@ -73,8 +70,6 @@ impl<D: Disk, A> Appender<D, A> {
         let backlog = Rc::clone(&self.journaling().backlog);
         let backlog = backlog.borrow();
         let entries = backlog.after(self.appended.next_offset);
-        let mut ahead = entries.clone();
-        ahead.by_ref().take(PREFETCH_BATCHES).for_each(Entry::prefetch_batch);
         lent.memory
             .borrow_mut()
             .expect_batches(entries.len().min(self.tail.room() / BATCH_HEADER_LEN));
@@ -86,7 +81,6 @@ impl<D: Disk, A> Appender<D, A> {
             if !fits || !self.is_draining() {
                 break;
             }
-            ahead.next().into_iter().for_each(Entry::prefetch_batch);
             self.tail.copy(&entry.bytes);
             self.placed(lent, place);
         }

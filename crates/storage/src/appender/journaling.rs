@@ -5,10 +5,9 @@
 //! which continues in the backlog.
 
 use std::cell::RefCell;
-use std::mem::offset_of;
 use std::rc::Rc;
 
-use corelog_io::{Disk, prefetch_bytes};
+use corelog_io::Disk;
 
 use super::Appender;
 use super::routing::Traffic;
@@ -70,18 +69,6 @@ impl<D: Disk, A> Appender<D, A> {
             drain_to: 0,
             failure: None,
         });
-    }
-
-    /// Starts to load the fields that a journaled append uses.
-    pub(crate) fn prefetch(appender: &RefCell<Self>) {
-        let len = offset_of!(Self, journaling) + offset_of!(Journaling<A>, progress);
-        prefetch_bytes(appender, size_of::<usize>() + len);
-    }
-
-    /// Starts to load what these fields point to.
-    pub(crate) fn prefetch_further(&self) {
-        self.tally.prefetch();
-        self.journaling.iter().for_each(|journaling| journaling.waiting.prefetch());
     }
 
     /// Where the log stands, in the segments and in the journal.

@@ -124,11 +124,6 @@ impl<A> Waiting<A> {
         self.durable.front().map_or(0, |waiter| waiter.0)
     }
 
-    /// Where the next durable waiter goes.
-    pub(crate) fn prefetch(&self) {
-        corelog_io::prefetch_back(&self.durable);
-    }
-
     /// True where nobody waits.
     pub(crate) fn is_empty(&self) -> bool {
         self.written.is_empty() && self.durable.is_empty()

@@ -6,8 +6,6 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use super::backlog::PREFETCH_BYTES;
-
 /// Bytes of a chunk: many batches of any length, so that little is left over.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -28,8 +26,6 @@ impl Arena {
         chunk.extend_from_slice(header);
         chunk.extend_from_slice(frames);
         let bytes = chunk.split().freeze();
-        // The next copy would wait for memory that was last used a lap ago.
-        corelog_io::prefetch_bytes(chunk.as_ptr(), len.min(PREFETCH_BYTES));
         self.chunks.push_back(chunk);
         bytes
     }

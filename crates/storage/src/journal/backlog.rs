@@ -5,9 +5,6 @@ use std::collections::vec_deque::Iter;
 
 use bytes::Bytes;
 
-/// So much of a batch is prefetched. The CPU detects a longer copy by itself.
-pub(super) const PREFETCH_BYTES: usize = 2 << 10;
-
 /// One stamped batch.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
@@ -27,10 +24,6 @@ pub(crate) struct Entry {
 impl Entry {
     pub(crate) fn end_offset(&self) -> u64 {
         self.base_offset + u64::from(self.message_count)
-    }
-
-    pub(crate) fn prefetch_batch(&self) {
-        corelog_io::prefetch_bytes(self.bytes.as_ptr(), self.bytes.len().min(PREFETCH_BYTES));
     }
 }
 
@@ -87,11 +80,6 @@ impl Backlog {
     pub(crate) fn first_at(&self, time: u64) -> Option<u64> {
         let index = self.entries.partition_point(|entry| entry.base_timestamp < time);
         self.entries.get(index).map(|entry| entry.base_offset)
-    }
-
-    /// Where the next entry goes.
-    pub(crate) fn prefetch_end(&self) {
-        corelog_io::prefetch_back(&self.entries);
     }
 
     pub(crate) fn push(&mut self, entry: Entry) {

@@ -119,12 +119,10 @@ impl<P: Platform, A: Answer> Member for Inner<P, A> {
     }
 
     fn admitted(self: Rc<Self>) {
-        self.prefetch_all();
         Watch::new(self, |_| {}).inner.drive(Appender::journal_admitted);
     }
 
     fn drain(self: Rc<Self>) -> Pin<Box<dyn Future<Output = ()>>> {
-        self.prefetch_all();
         let watch = Watch::new(self, |_| {});
         Box::pin(async move {
             let _ = drain(&watch.inner).await;

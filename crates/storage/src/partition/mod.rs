@@ -384,7 +384,6 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         {
             return self.inner.append_journaled(batch, ack, answer, now_us);
         }
-        self.inner.prefetch_all();
         self.inner.used.set(true);
         let is_unstamped = self.inner.shared.has_replicas() && batch.kept_header().is_none();
         let request = Pending::Append { batch, ack, answer };
@@ -394,18 +393,13 @@ impl<P: Platform, A: Answer> Partition<P, A> {
         }
     }
 
-    /// A hint that `partitions` are about to receive small batches: loads their state into the CPU's cache
-    /// together, which takes less time than one after the other.
-    pub fn prefetch<'a>(partitions: impl Iterator<Item = &'a Self> + Clone) {
-        for depth in 0..3 {
-            partitions.clone().for_each(|partition| partition.inner.prefetch(depth));
-        }
-    }
+    /// Does nothing. It remains for programs that were written against release 0.1.4.
+    #[doc(hidden)]
+    pub fn prefetch<'a>(_partitions: impl Iterator<Item = &'a Self> + Clone) {}
 
     /// Ends when everything appended before the call has reached `ack`. Takes its place when
     /// called. Dropping the future does not undo the flush.
     pub fn flush(&self, ack: Ack) -> impl Future<Output = Result<(), AppendError>> + use<P, A> {
-        self.inner.prefetch_all();
         let (promise, done) = Promise::new();
         self.inner.admit(Pending::Flush { ack, waiter: Waiter::Flush(promise) });
         // A replica's owner makes every partition durable at each of its checkpoints.

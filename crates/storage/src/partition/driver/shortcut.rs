@@ -1,48 +1,17 @@
 //! The path of a batch and its answer through a partition that only passes batches to the journal. It
 //! skips the appender's queue and touches little memory, because a shard may have thousands of partitions.
 
-use std::mem::offset_of;
 use std::rc::Rc;
 
-use corelog_io::{Clock, Platform, prefetch, prefetch_bytes};
+use corelog_io::{Clock, Platform};
 
 use super::Inner;
 use super::panic_guard::Giving;
-use crate::appender::Appender;
 use crate::batch::{Ack, AdmittedBatch, Answer};
 use crate::journal::Offer;
 use crate::partition::drain::Link;
 
 impl<P: Platform, A: Answer> Inner<P, A> {
-    /// Starts to load what a journaled append uses at `depth` pointers from here. Over many partitions none of
-    /// it is in the CPU's cache, and misses that are started together overlap.
-    #[inline]
-    pub(in crate::partition) fn prefetch(&self, depth: usize) {
-        match (depth, &self.link) {
-            (0, _) => prefetch_bytes(self, offset_of!(Self, view)),
-            (1, Some(link)) => {
-                Appender::prefetch(&self.appender.0);
-                prefetch(Rc::as_ptr(&link.backlog));
-                prefetch(Rc::as_ptr(&self.changed));
-            }
-            (_, Some(link)) => {
-                self.appender.borrow().prefetch_further();
-                link.backlog.borrow().prefetch_end();
-            }
-            (_, None) => {}
-        }
-    }
-
-    /// Starts to load what any step of a partition with a journal uses.
-    pub(in crate::partition) fn prefetch_all(&self) {
-        if let Some(link) = &self.link {
-            prefetch(self);
-            prefetch(Rc::as_ptr(&self.appender.0));
-            prefetch(Rc::as_ptr(&self.view));
-            prefetch(Rc::as_ptr(&link.backlog));
-        }
-    }
-
     /// Notes an arriving batch. If it is to go straight to the journal, returns the time for
     /// [`Inner::append_journaled`].
     pub(in crate::partition) fn arrive(
@@ -51,11 +20,8 @@ impl<P: Platform, A: Answer> Inner<P, A> {
         batch: &AdmittedBatch,
         ack: Ack,
     ) -> Option<u64> {
-        self.prefetch(0);
-        self.prefetch(1);
         let clock = self.shared.platform().clock();
         let now_us = clock.now_us();
-        self.prefetch(2);
         let mut appender = self.appender.borrow_mut();
         if let Some(arrival) = appender.arrival(batch.len(), ack, now_us) {
             link.count(arrival);
