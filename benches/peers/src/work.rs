@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use corelog_io::sim::Rng;
 use clap::{Args, ValueEnum, value_parser};
+use corelog_io::sim::Rng;
 
 use crate::Fault;
 

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 
-use corelog_io::sim::Rng;
 use corelog_format::checksum::xxh3;
+use corelog_io::sim::Rng;
 
 use super::buffers::Slots;
 use super::ring::{Ring, Sync};

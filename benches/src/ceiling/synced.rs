@@ -8,8 +8,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog::machine::SyncMethod;
+use corelog_io::sim::Rng;
 
 use super::buffers::{BLOCK_BYTES, Slots};
 use super::ring::{Ring, Sync};

@@ -9,8 +9,8 @@ mod template;
 
 use std::ops::Range;
 
-use corelog_io::sim::Rng;
 use corelog_format::{BatchHeader, BuildError, FRAME_HEADER_LEN};
+use corelog_io::sim::Rng;
 
 pub use self::outbox::Outbox;
 use self::template::Template;

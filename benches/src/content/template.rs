@@ -1,13 +1,13 @@
 //! A template: one producer's batch, and what its checksum is made of.
 
-use corelog_io::sim::Rng;
 use corelog_format::layout::frame_header;
 use corelog_format::{
     BATCH_HEADER_LEN, BatchBuilder, BatchHeader, BuildError, FRAME_HEADER_LEN, HeaderValue,
     Message, UnverifiedBatch, checksum,
 };
+use corelog_io::sim::Rng;
 
-use super::{BatchId, Sizes};
+use super::{BatchId, Sizes, draw_in};
 
 /// Bytes of the header fields at the front of what a batch's checksum covers.
 const SUMMED_HEADER_LEN: usize = 44;
@@ -30,20 +30,22 @@ pub(super) struct Template {
 impl Template {
     /// A batch as large as the sizes allow and the stream draws, of random bytes and zeros.
     pub(super) fn new(rng: &mut Rng, sizes: &Sizes) -> Result<Template, BuildError> {
-        let count = crate::content::draw_in(&mut rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
+        let count = draw_in(rng, u64::from(sizes.messages.start), u64::from(sizes.messages.end));
         let mut builder = BatchBuilder::new();
         let mut payload = Vec::new();
         let mut ends = Vec::new();
         let keys: Vec<String> = (0..sizes.headers).map(|number| format!("key-{number}")).collect();
         for message in 0..count {
-            let len = crate::content::draw_in(&mut rng, sizes.payload.start as u64, sizes.payload.end as u64);
+            let len = draw_in(rng, sizes.payload.start as u64, sizes.payload.end as u64);
             payload.clear();
             payload.resize(len as usize, 0);
             let random = payload.len() * usize::from(sizes.entropy_percent) / 100;
             rng.fill(&mut payload[..random]);
             let id = u128::from(rng.next_u64()) << 64 | u128::from(rng.next_u64());
-            let headers: Vec<(&str, HeaderValue<'_>)> =
-                keys.iter().map(|key| (key.as_str(), HeaderValue::Uint64(rng.next_u64()))).collect();
+            let headers: Vec<(&str, HeaderValue<'_>)> = keys
+                .iter()
+                .map(|key| (key.as_str(), HeaderValue::Uint64(rng.next_u64())))
+                .collect();
             let time = ORIGIN_US + message;
             let message = Message::new(&payload).id(id).origin_timestamp(time).headers(&headers);
             builder.push(message)?;

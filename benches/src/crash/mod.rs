@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use corelog_io::sim::Rng;
 
-use crate::content::Content;
+use crate::content::{Content, draw_in};
 use crate::interrupt::Interrupt;
 use crate::latency::Latency;
 use crate::live::Live;
@@ -90,7 +90,7 @@ pub(crate) fn run(
     let stage = Stage { content: &content, round: 0, poll_bytes, interrupt, live: &unwatched };
     for life in 0..lives {
         note(life);
-        let after = crate::content::draw_in(&mut rng, 1, batches.max(1) + 1);
+        let after = draw_in(&mut rng, 1, batches.max(1) + 1);
         let appender = Appender { settings, data: &dir, round: 0, batches, kill_after: after };
         match live(&appender, &demand, stage, &sent, &mut outcome) {
             // What was checked until then counts.

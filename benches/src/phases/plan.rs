@@ -2,7 +2,7 @@
 
 use corelog_io::sim::Rng;
 
-use crate::content::{BatchId, Content};
+use crate::content::{BatchId, Content, draw_in};
 
 /// Batches that one producer appends to one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -170,7 +170,7 @@ fn drawn(lanes: &[Turn], rng: &mut Rng) -> usize {
     if all == 0 {
         return 0;
     }
-    let mut number = crate::content::draw_in(&mut rng, 0, all);
+    let mut number = draw_in(rng, 0, all);
     let holds = |lane: &Turn| match number.checked_sub(left(lane)) {
         Some(less) => {
             number = less;

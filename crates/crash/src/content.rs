@@ -3,12 +3,12 @@
 //! The key of a batch stands in the id of each of its messages, so a stored batch says which one it
 //! claims to be, and everything else about it follows.
 
-use corelog_io::sim::Rng;
 use bytes::Bytes;
 use corelog::{BatchBuilder, Message, PartitionId};
 use corelog_format::{
     BATCH_HEADER_LEN, BatchHeader, FRAME_HEADER_LEN, HeaderValue, UnverifiedBatch,
 };
+use corelog_io::sim::Rng;
 
 /// Largest batch by default, bytes: over the thresholds for saving in small topics, and a good part
 /// of the smallest segment (1 MiB).

@@ -5,8 +5,8 @@ use std::ops::AddAssign;
 use std::thread;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog::{Client, Engine, EngineBuilder};
+use corelog_io::sim::Rng;
 
 use crate::content::Content;
 use crate::ledger::Event;

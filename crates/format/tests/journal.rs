@@ -3,13 +3,13 @@
 
 use std::ops::Range;
 
-use corelog_io::sim::Rng;
 use corelog_format::{
     BatchBuilder, BatchHeader, JournalHead, JournalScan, Message, journal_file_name,
     parse_journal_file_name, scan_journal,
 };
+use corelog_io::sim::Rng;
 
-use crate::batches::make::{stamped};
+use crate::batches::make::stamped;
 
 const SIZE: u64 = 256 << 10;
 const BLOCK: u64 = 4096;

@@ -20,7 +20,10 @@ const OURS: &[(&str, &[&str])] = &[
     ("corelog-cluster", &["corelog"]),
     ("corelog-dump", &["corelog-format", "corelog-io", "corelog-tier"]),
     ("corelog-sim", &["corelog-format", "corelog-io", "corelog-storage", "corelog-shard"]),
-    ("corelog-crash", &["corelog", "corelog-dump", "corelog-format", "corelog-io", "corelog-testkit"]),
+    (
+        "corelog-crash",
+        &["corelog", "corelog-dump", "corelog-format", "corelog-io", "corelog-testkit"],
+    ),
     ("corelog-broker", &["corelog", "corelog-cluster", "corelog-format", "corelog-tier"]),
     ("corelog-bench", &["corelog", "corelog-format", "corelog-io"]),
     ("corelog-peers", &["corelog", "corelog-io"]),

@@ -72,7 +72,11 @@ impl Broker {
         let mut ca = None;
         if transport == Transport::Tls {
             let certificate = Certificate::generate(directory.path());
-            launcher = launcher.arg("--tls-cert").arg(certificate.leaf).arg("--tls-key").arg(certificate.key);
+            launcher = launcher
+                .arg("--tls-cert")
+                .arg(certificate.leaf)
+                .arg("--tls-key")
+                .arg(certificate.key);
             ca = Some(certificate.ca);
         }
         let process = launcher.start();

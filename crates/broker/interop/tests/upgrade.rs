@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use corelog_interop::{Signal, 
-    Cluster, Endpoint, Transport, directory_for_data, id, messages, program, texts, until_async,
+use corelog_interop::{
+    Cluster, Endpoint, Signal, Transport, directory_for_data, id, messages, program, texts,
+    until_async,
 };
 use corelog_testkit::wait::until;
 use iggy::prelude::*;

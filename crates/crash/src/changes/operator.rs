@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::thread;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog::error::{AppendError, ChangeError, ControlError, OffsetError, Unavailable};
 use corelog::streams::TopicInfo;
 use corelog::{Ack, Client, PartitionId, TopicConfig};
 use corelog_format::OptionsBuilder;
+use corelog_io::sim::Rng;
 
 use super::look::is_unknown;
 use super::{CONSUMERS, Change, PARTITIONS, STREAM, TOPICS, consumer, topic_name};

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog::error::PollError;
 use corelog::{Client, Engine, PartitionId};
+use corelog_io::sim::Rng;
 
 use super::stage::{builder, create_topics, histories, histories_of};
 use super::traffic::{Counts, Seen, Traffic, await_drain, read_all};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog::{Ack, Engine, PartitionId};
+use corelog_io::sim::Rng;
 
 use crate::changes::{Operator, look};
 use crate::content::{BatchKey, Content};

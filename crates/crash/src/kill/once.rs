@@ -11,9 +11,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use std::{env, fs, thread};
 
-use corelog_io::sim::Rng;
 use corelog::error::AppendError;
 use corelog::{Ack, BatchBuilder, Engine, Message, PartitionId, Poll, Position, TopicConfig};
+use corelog_io::sim::Rng;
 
 use crate::judge::{open_after_crash, small_engine};
 use crate::runtime;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog::calls::{Call, Producer};
 use corelog::error::AppendError;
 use corelog::{Ack, Appended, Client, Engine, PartitionId, ShardContext};
+use corelog_io::sim::Rng;
 
 use crate::content::BatchKey;
 use crate::ledger::Event;

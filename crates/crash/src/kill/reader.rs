@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::thread;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog::error::PollError;
 use corelog::{Client, PartitionId, Poll, Records};
+use corelog_io::sim::Rng;
 
 use crate::ledger::Event;
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog::machine::SyncMethod;
 use corelog::{Ack, PartitionId, TopicConfig};
+use corelog_io::sim::Rng;
 
 use crate::content::Content;
 use crate::setup::{Setup, journal_content};

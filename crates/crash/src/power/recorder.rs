@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use bytes::Bytes;
+use corelog_io::sim::Rng;
 use corelog_testkit::block::{Completion, Medium};
 
 use super::image::Image;

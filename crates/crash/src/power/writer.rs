@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog::calls::Call;
 use corelog::error::AppendError;
 use corelog::{Ack, Appended, Client, PartitionId, Poll};
+use corelog_io::sim::Rng;
 
 use super::plan::Plan;
 use crate::changes::{Operator, look};
@@ -103,8 +103,11 @@ impl Producer<'_> {
         let partition = self.partition;
         let words = [self.plan.content.seed(), 2, u64::from(life), u64::from(partition.topic)];
         let mut random = Rng::from_words(&words);
-        random =
-            Rng::from_words(&[random.next_u64(), u64::from(partition.partition), u64::from(self.number)]);
+        random = Rng::from_words(&[
+            random.next_u64(),
+            u64::from(partition.partition),
+            u64::from(self.number),
+        ]);
         for nth in 0.. {
             if Instant::now() >= end {
                 break;

@@ -11,10 +11,10 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog::Engine;
 use corelog::error::{CloseError, OpenError};
 use corelog_format::JOURNAL_DIR;
+use corelog_io::sim::Rng;
 
 use crate::setup::{JournalUse, Setup};
 

@@ -15,8 +15,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use corelog_io::sim::Rng;
 use corelog_format::{JOURNAL_DIR, JOURNAL_RING_AT, SLOT_LEN};
+use corelog_io::sim::Rng;
 
 use super::case::{Case, Harm};
 use super::expect::Expect;

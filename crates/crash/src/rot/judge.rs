@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use corelog_io::sim::Rng;
 use corelog::error::{AppendError, ControlError, FailureReason, PollError, Unavailable, storage};
 use corelog::stats::{OpenDamage, OpenReport};
 use corelog::{Ack, Client, Engine, EngineBuilder, PartitionId, Poll};
 use corelog_format::BATCH_HEADER_LEN;
+use corelog_io::sim::Rng;
 
 use super::dumped::Dumped;
 use super::expect::Expect;

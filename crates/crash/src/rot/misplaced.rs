@@ -9,8 +9,8 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
 
-use corelog_io::sim::Rng;
 use corelog_format::{Manifest, SLOT_LEN, Slot, segment_file_name};
+use corelog_io::sim::Rng;
 use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::case::{Case, Harm};

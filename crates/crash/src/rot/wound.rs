@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use corelog_io::sim::Rng;
 use corelog_format::{BATCH_HEADER_LEN, FRAME_HEADER_LEN, SLOT_LEN};
+use corelog_io::sim::Rng;
 
 use super::case::{Case, Harm};
 use super::expect::Expect;

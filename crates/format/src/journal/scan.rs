@@ -6,8 +6,8 @@
 use std::ops::Range;
 
 use super::{BLOCK, JournalHead};
-use crate::{Batch, UnverifiedBatch};
 use crate::layout::{journal_group as group, journal_record as record};
+use crate::{Batch, UnverifiedBatch};
 
 /// A record whose header is intact.
 #[derive(Clone, Debug, PartialEq, Eq)]

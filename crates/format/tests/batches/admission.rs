@@ -1,9 +1,9 @@
 //! Admission: what it accepts, what it refuses and how it says so, and what stamping writes.
 
-use corelog_io::sim::Rng;
 use corelog_format::{
     Admitted, FormatError, FormatErrorKind as Kind, UnverifiedBatch, admit, admit_with,
 };
+use corelog_io::sim::Rng;
 
 use super::make::{self, SMALL_FRAME_1 as FRAME_1, frame_starts, put_u32, put_u64, reseal};
 

@@ -1,10 +1,10 @@
 //! The producer's builder: what it writes, what it refuses, and that a refusal changes nothing.
 
-use corelog_io::sim::Rng;
 use corelog_format::{
     BATCH_BYTES_MAX, BatchBuilder, BuildError, FormatErrorKind, HeaderValue, Message,
     USER_HEADERS_BYTES_MAX, UnverifiedBatch, UserHeadersBuilder, admit,
 };
+use corelog_io::sim::Rng;
 
 use super::make;
 

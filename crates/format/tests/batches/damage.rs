@@ -1,8 +1,8 @@
 //! Damaged segments: every one ends in one `Torn`, `Corrupt` or `End` where the last whole batch
 //! does, and nothing before it is lost. The shapes are those in which other logs have failed.
 
-use corelog_io::sim::Rng;
 use corelog_format::{Expect, FormatErrorKind as Kind, Step, scan};
+use corelog_io::sim::Rng;
 
 use super::make::{self, put_u32, put_u64, reseal};
 

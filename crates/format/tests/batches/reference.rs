@@ -3,8 +3,8 @@
 //! crate lets through: no messages, any `offset_delta`, user headers it does not parse, and bytes
 //! after the batch.
 
-use corelog_io::sim::Rng;
 use corelog_format::{Batch, FormatError, UnverifiedBatch};
+use corelog_io::sim::Rng;
 use iggy_binary_protocol::batch::{
     BatchIntegrity, BatchRef, decode_batch_slice, decode_batch_slice_with,
 };

@@ -1,7 +1,7 @@
 //! Slices: put together they are batches, and nothing but the header is new.
 
-use corelog_io::sim::Rng;
 use corelog_format::{BATCH_HEADER_LEN, Batch, BatchBuilder, Message, UnverifiedBatch};
+use corelog_io::sim::Rng;
 
 use super::make::{self, SMALL_FRAME_1, put_u32, reseal};
 

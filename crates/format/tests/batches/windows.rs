@@ -1,10 +1,10 @@
 //! Whatever windows the scan is fed, it says the same as over the whole file at once.
 
-use corelog_io::sim::Rng;
 use corelog_format::{BATCH_BYTES_MAX, Findings, FormatError, FormatErrorKind, Scan, Step, scan};
+use corelog_io::sim::Rng;
 
 use super::damage::{place, segment};
-use super::make::{put_u64};
+use super::make::put_u64;
 
 /// A step without its borrow.
 #[derive(Debug, PartialEq)]

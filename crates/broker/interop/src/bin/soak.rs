@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog_interop::{
     Endpoint, Node, cpu_seconds, directory_for_data, id, memory, program, until_async,
 };
+use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
 const PARTITIONS: u32 = 8;

@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_interop::{Signal, 
-    Cluster, Endpoint, PASSWORD, Port, Transport, USER, directory_for_data, id, messages, program,
+use corelog_interop::{
+    Cluster, Endpoint, PASSWORD, Port, Signal, Transport, USER, directory_for_data, id, messages,
+    program,
 };
 use corelog_testkit::wait::until;
 use futures_util::future::join_all;

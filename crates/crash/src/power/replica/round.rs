@@ -7,8 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{fmt, fs};
 
-use corelog_io::sim::Rng;
 use clap::ValueEnum;
+use corelog_io::sim::Rng;
 
 use super::process::{COMPLETE, INCOMPLETE};
 use super::script::{Script, Step};

@@ -1,8 +1,8 @@
 //! The steps of a replica's recording and the log after each, as a function of the seed.
 
-use corelog_io::sim::Rng;
 use corelog::replication::stamp;
 use corelog::{Ack, BatchBuilder, Message, PartitionId};
+use corelog_io::sim::Rng;
 
 pub(super) const ID: PartitionId = PartitionId::new(0, 0, 0);
 pub(super) const SEGMENT_BYTES: u64 = 1 << 20;

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
+use corelog_io::sim::Rng;
 
 use crate::network::Link;
 use crate::rig::Rig;

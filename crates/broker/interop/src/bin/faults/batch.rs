@@ -34,7 +34,11 @@ impl Batch {
             true => random.within(60_000..140_000),
             false => random.within(0..4000),
         };
-        Batch { number: random.next_u64(), count: count as u64, len: (bytes / count).max(HEAD) as u64 }
+        Batch {
+            number: random.next_u64(),
+            count: count as u64,
+            len: (bytes / count).max(HEAD) as u64,
+        }
     }
 
     /// A batch of `count` messages of `len` bytes.

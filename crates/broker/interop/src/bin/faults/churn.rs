@@ -10,8 +10,8 @@ use std::time::Duration;
 use corelog_interop::{USER, id};
 use iggy::prelude::*;
 
-use crate::random::RngExt;
 use crate::batch::Batch;
+use crate::random::RngExt;
 use crate::session::Session;
 use crate::traffic::{GROUP, READER, contents, poll};
 

@@ -7,13 +7,13 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
+use corelog_io::sim::Rng;
 
-use crate::random::RngExt;
 use crate::disk::run;
 use crate::logs::{self, ENTRY_LOG};
 use crate::matrix::{self, Case, Damage};
+use crate::random::RngExt;
 use crate::remedy::{UNREPAIRED, recover};
 use crate::rig::{Condition, Rig};
 use crate::session::{HELD, PARTITIONS, directory};

@@ -4,12 +4,12 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog_interop::{Node, id, wait_for};
+use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
-use crate::random::RngExt;
 use crate::logs;
+use crate::random::RngExt;
 use crate::rig::{Condition, Rig};
 use crate::scratch::{BATCH_BYTES, MIB, Scratch, TOPIC};
 

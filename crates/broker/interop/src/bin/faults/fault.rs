@@ -5,14 +5,14 @@ use std::io::{Read, Seek, SeekFrom};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
+use corelog_io::sim::Rng;
 
-use crate::random::RngExt;
 use crate::backup::{self, Backup};
 use crate::clock::YEAR;
 use crate::network::Link;
 use crate::operator::Retention;
+use crate::random::RngExt;
 use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED};
 use crate::{damage, deletion, retention, volumes};
 

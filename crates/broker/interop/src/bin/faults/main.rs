@@ -53,9 +53,9 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Instant;
 
-use corelog_io::sim::Rng;
 use args::{Args, USAGE};
 use corelog_interop::directory_for_data;
+use corelog_io::sim::Rng;
 use round::Round;
 use session::{Shared, Tally};
 

@@ -5,12 +5,12 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::random::RngExt;
 use crate::logs::{self, ENTRY_LOG};
-use corelog_io::sim::Rng;
+use crate::random::RngExt;
 use Damage::{Flipped, Lost, Older, Truncated};
 use Directory::{Bucket, Data, Entries, Journal, Partition, Prefix};
 use Item::{Any, Earlier, Last, Named, Whole};
+use corelog_io::sim::Rng;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Damage {

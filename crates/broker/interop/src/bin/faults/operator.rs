@@ -6,8 +6,8 @@ use corelog_interop::id;
 use iggy::prelude::*;
 use tokio::runtime::Handle;
 
-use crate::random::RngExt;
 use crate::batch::Batch;
+use crate::random::RngExt;
 use crate::session::{EXPIRING, HELD, PARTITIONS, STREAM, Session};
 use crate::traffic;
 

@@ -8,11 +8,10 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
+use corelog_interop::{Cluster, Node, Signal, Transport, wait_for};
 use corelog_io::sim::Rng;
-use corelog_interop::{Signal, Cluster, Node, Transport, wait_for};
 use tokio::runtime::Handle;
 
-use crate::random::RngExt;
 use crate::args::Args;
 use crate::backup::Backup;
 use crate::clock::{self, Clock};
@@ -20,6 +19,7 @@ use crate::disk::Disk;
 use crate::matrix::{self, Case};
 use crate::network::{Link, Network};
 use crate::operator::{Operator, Retention};
+use crate::random::RngExt;
 use crate::session::{RECOVER_MAX, Session, Shared, Temper};
 
 /// Each seed begins this much further into the matrix: about as far as a round gets.
@@ -381,12 +381,7 @@ impl Rig {
 
     /// Restarts two nodes, or all, with the peer and client addresses of the two swapped. The cluster must
     /// serve and record them without a command.
-    pub fn swap_addresses(
-        &mut self,
-        a: usize,
-        b: usize,
-        random: &mut Rng,
-    ) -> Result<(), String> {
+    pub fn swap_addresses(&mut self, a: usize, b: usize, random: &mut Rng) -> Result<(), String> {
         let (ids, stopped) =
             (self.network.state().ids, if random.once_in(3) { vec![a, b] } else { self.all() });
         self.halt(&stopped, random.pick(&[Condition::Dead, Condition::Stopping]))?;

@@ -6,16 +6,16 @@ use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog_interop::{Endpoint, Node, PASSWORD, USER, wait_for};
+use corelog_io::sim::Rng;
 use iggy::prelude::*;
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
-use crate::random::RngExt;
 use crate::churn::{self, Model};
 use crate::fault::Fault;
 use crate::operator::Retention;
+use crate::random::RngExt;
 use crate::rig::{Condition, Rig, SNAPSHOT_RECEIVED, SNAPSHOT_STARTED, SUSPECT};
 use crate::session::{self, EXPIRING, HELD, RECOVER_MAX, Session, Shared, Temper};
 use crate::{Args, audit, disk, logs, traffic};

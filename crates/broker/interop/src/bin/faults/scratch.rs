@@ -4,8 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use corelog_io::sim::Rng;
 use corelog_interop::id;
+use corelog_io::sim::Rng;
 use iggy::prelude::*;
 
 use crate::batch::Batch;

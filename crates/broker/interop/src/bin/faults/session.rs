@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-use corelog_io::sim::Rng;
 use corelog_interop::{Endpoint, PASSWORD, USER, wait_for};
+use corelog_io::sim::Rng;
 use iggy::prelude::*;
 use tokio::time::{sleep, timeout};
 
-use crate::random::RngExt;
 use crate::ledger::Ledger;
+use crate::random::RngExt;
 
 /// The stream of the topics that last, and their partitions.
 pub const STREAM: &str = "ledger";

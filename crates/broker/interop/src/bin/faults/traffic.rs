@@ -6,8 +6,8 @@ use std::time::{Duration, Instant, SystemTime};
 use corelog_interop::id;
 use iggy::prelude::*;
 
-use crate::random::RngExt;
 use crate::batch::Batch;
+use crate::random::RngExt;
 use crate::session::{HELD, PARTITIONS, STREAM, Session};
 
 /// The consumer whose offsets are stored explicitly, and the group that commits automatically.

@@ -6,13 +6,13 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use corelog_io::sim::Rng;
 use corelog_interop::wait_for;
+use corelog_io::sim::Rng;
 
-use crate::random::RngExt;
 use crate::disk::{Disk, run};
 use crate::ledger::LOST;
 use crate::network::Link;
+use crate::random::RngExt;
 use crate::remedy::recover;
 use crate::rig::{Condition, Rig};
 use crate::scratch::Scratch;

@@ -1,7 +1,7 @@
 //! What is measured, and the messages it is measured with.
 
-use corelog_io::sim::Rng;
 use bytes::Bytes;
+use corelog_io::sim::Rng;
 use iggy::prelude::{IggyMessage, PolledMessages};
 
 /// Payload of a message, bytes.
